@@ -237,6 +237,55 @@ def test_who_counts_as_a_command(manager: str, operation: str, more: Manifest, i
     assert set_by_command(metadata) == ({REPLACE} if is_command else set())
 
 
+@pytest.mark.parametrize(
+    ("manager", "is_command"), [("kubectl-annotate", True), ("OpenAPI-Generator", False)]
+)
+def test_only_kubectl_can_repeat_a_recovery(manager: str, is_command: bool) -> None:
+    fields = {"f:metadata": {"f:annotations": {f"f:{RECOVER}": {}}}}
+    metadata = {"managedFields": [{"manager": manager, "operation": "Update", "fieldsV1": fields}]}
+    assert bool(set_by_command(metadata)) == is_command
+
+
+async def test_a_value_that_comes_back_is_refused_once() -> None:
+    world = await settled(1)
+    for value in ("monday", "tuesday", "monday"):
+        before = pod_uids(world)
+        annotate(world, RESTART, value)
+        await turns(world, 20)
+    assert pod_uids(world) == before
+    (refusal,) = refusals(world)
+    assert "monday is refused" in refusal
+
+
+async def test_a_request_from_the_time_of_hibernation_does_not_recover_a_slow_wake_up() -> None:
+    world = await settled()
+    world.change_spec({"hibernated": True})
+    await turns(world, 8)
+    before = volumes(world)
+    annotate(world, RECOVER, "demo-0")
+    for name in ("demo-1", "demo-2"):
+        world.lifecycle.times_s["node", name] = world.now_s + 300
+    world.change_spec({"hibernated": False})
+    await turns(world, 24, seconds=15)
+    await world.settle()
+    assert volumes(world) == before
+    assert "still has a quorum" in refusals(world)[0]
+
+
+@pytest.mark.parametrize(("listed_s", "is_kept"), [(-60, True), (60, False)])
+async def test_a_user_that_is_newer_than_the_list_stays(listed_s: int, is_kept: bool) -> None:
+    world = await settled(1, auth={"managed": True})
+    add_user(world, "new", {names.ANNOTATION_LISTED_BY: NAME})
+    annotate(world, names.ANNOTATION_LISTED_USERS, "other,revision=4")
+    fields = {"f:metadata": {"f:annotations": {f"f:{names.ANNOTATION_LISTED_USERS}": {}}}}
+    entry = {"manager": "helm", "time": to_timestamp(world.now_s + listed_s), "fieldsV1": fields}
+    world.kube.update(
+        CLUSTERS, the_cluster(world), lambda live: live["metadata"].update(managedFields=[entry])
+    )
+    await turns(world, 3)
+    assert bool(list(world.kube.all(USERS, NAMESPACE))) == is_kept
+
+
 # -- what health checks read -----------------------------------------------------
 
 

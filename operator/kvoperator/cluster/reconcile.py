@@ -35,6 +35,7 @@ from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
 from kvoperator.cluster.observe import observe, observe_access, observe_objects
 from kvoperator.cluster.observe_storage import with_storage_room, with_trial
+from kvoperator.cluster.plan.answers import ignored_requests
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.planner import Plan, context_of, plan
@@ -159,6 +160,8 @@ class _Pass:
             status = plan(context, proposals, self._history.attempts, problem).status
         if not await self._report(status, spec.replicas, is_brief=current_plan.is_brief):
             return RETRY_CONFLICT_S
+        for request, why in ignored_requests(observed).items():
+            await self._executor(SERIAL).warn_once("RequestRefused", why, request)
         delays_s = [current_plan.requeue_after_s]
         if current_plan.action is not None:
             delays_s.append(await self._carry_out(SERIAL, change_of(current_plan.action, observed), context))

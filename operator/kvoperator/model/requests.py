@@ -16,7 +16,15 @@ from typing import Any, Final
 
 from kvoperator.model import names
 
-__all__ = ["REMOVED", "Answers", "Requests", "newest_answers", "set_by_command", "target_of"]
+__all__ = [
+    "REMOVED",
+    "Answers",
+    "Requests",
+    "newest_answers",
+    "owned_annotations",
+    "set_by_command",
+    "target_of",
+]
 
 REMOVED: Final = (
     names.ANNOTATION_ADOPT_VOLUMES,
@@ -81,11 +89,17 @@ def set_by_command(metadata: Mapping[str, Any]) -> frozenset[str]:
 
     The API server records in ``managedFields`` who has set each field. Whoever applies a manifest also owns
     its other fields. So an unknown program counts as a command only if it owns nothing but requests.
+    That also holds for one that patches a whole manifest and changes little, so it can't repeat a recovery.
     """
     entries = [entry for entry in metadata.get("managedFields") or () if not entry.get("subresource")]
     with_manifest = {entry.get("manager") for entry in entries if _has_manifest(entry)}
     commands = (entry for entry in entries if entry.get("manager") not in with_manifest)
-    return frozenset(name for entry in commands for name in _owned_annotations(entry) if name in _ALL)
+    return frozenset(
+        name
+        for entry in commands
+        for name in owned_annotations(entry).intersection(_ALL)
+        if name != names.ANNOTATION_RECOVER_FROM or entry.get("manager") in _KUBECTL_COMMANDS
+    )
 
 
 def _has_manifest(entry: Mapping[str, Any]) -> bool:
@@ -97,10 +111,10 @@ def _has_manifest(entry: Mapping[str, Any]) -> bool:
     has_other_fields = fields.keys() - {"f:metadata"} or fields.get("f:metadata", {}).keys() - {
         "f:annotations"
     }
-    return bool(has_other_fields or _owned_annotations(entry).difference(_ALL))
+    return bool(has_other_fields or owned_annotations(entry).difference(_ALL))
 
 
-def _owned_annotations(entry: Mapping[str, Any]) -> set[str]:
+def owned_annotations(entry: Mapping[str, Any]) -> set[str]:
     owned = (entry.get("fieldsV1") or {}).get("f:metadata", {}).get("f:annotations", {})
     return {key.removeprefix("f:") for key in owned if key != "."}
 
@@ -139,6 +153,11 @@ class Requests:
         # If the volumes went with an earlier KVCluster, so did the record of what it has answered.
         is_about_member = name in (names.ANNOTATION_RECOVER_FROM, names.ANNOTATION_REPLACE_MEMBER)
         return key in answered or (is_about_member and self.is_empty)
+
+    def ignored(self) -> list[str]:
+        """The annotations that stay on the object, and have gone back to an earlier value."""
+        staying = (name for name in _ALL if name not in REMOVED and self.is_stale(name))
+        return [name for name in staying if self.answers.of(name)[-1:] != (self._key(name),)]
 
     def with_answers(self, answered: Iterable[str]) -> Answers:
         """The record, once the annotations ``answered`` have acted or were refused."""

@@ -9,6 +9,8 @@ from kvoperator.clients.events import Event
 from kvoperator.clients.feeds import key_of
 from kvoperator.clients.kube import CLUSTERS, USERS, Manifest
 from kvoperator.model.names import ANNOTATION_LISTED_BY, ANNOTATION_LISTED_USERS
+from kvoperator.model.requests import owned_annotations
+from kvoperator.model.status import from_timestamp
 
 __all__ = ["delete_if_unlisted", "is_unlisted"]
 
@@ -26,6 +28,16 @@ def is_unlisted(user: Manifest, cluster: Manifest | None) -> bool:
     return is_of_chart and name not in listed.split(",")
 
 
+def _is_newer_than_list(user: Manifest, cluster: Manifest) -> bool:
+    """Helm 3 takes a kept KVCluster over without changing it, so a new install leaves the former list."""
+    written_s = [
+        from_timestamp(entry.get("time"))
+        for entry in cluster["metadata"].get("managedFields") or ()
+        if ANNOTATION_LISTED_USERS in owned_annotations(entry)
+    ]
+    return bool(written_s) and from_timestamp(user["metadata"].get("creationTimestamp")) > max(written_s)
+
+
 async def delete_if_unlisted(tools: Tools, user: Manifest) -> bool:
     """Return whether the KVUser is gone."""
     (namespace, name), lister = key_of(user), _annotation(user, ANNOTATION_LISTED_BY)
@@ -33,7 +45,7 @@ async def delete_if_unlisted(tools: Tools, user: Manifest) -> bool:
         return False
     # The cache may have a new KVUser before it has the list that names it.
     cluster = await tools.kube.get(CLUSTERS, namespace, lister)
-    if cluster is None or not is_unlisted(user, cluster):
+    if cluster is None or not is_unlisted(user, cluster) or _is_newer_than_list(user, cluster):
         return False
     await tools.guard.confirm()
     await tools.cache.delete(USERS, namespace, name, uid=user["metadata"]["uid"])

@@ -8,7 +8,7 @@ from kvoperator.model.messages import shortened
 from kvoperator.model.observed import Observed
 from kvoperator.model.requests import REMOVED, Answers, target_of
 
-__all__ = ["current_answers", "stale_requests"]
+__all__ = ["current_answers", "ignored_requests", "stale_requests"]
 
 _MAX_VALUE_LENGTH = 80
 
@@ -45,3 +45,12 @@ def stale_requests(observed: Observed) -> list[ConsumeAnnotation]:
         )
         refusals.append(ConsumeAnnotation(name=name, value=value, refusal=message))
     return refusals
+
+
+def ignored_requests(observed: Observed) -> dict[str, str]:
+    """Why each annotation that has gone back to an earlier value does nothing."""
+    return {
+        name: f"{name}={shortened(observed.annotations[name], _MAX_VALUE_LENGTH)} is refused: it was "
+        "answered before, and seems to come from a manifest. To ask again, give it a new value"
+        for name in observed.requests.ignored()
+    }

@@ -15,7 +15,7 @@ from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.remedies import by_request
 from kvoperator.cluster.plan.steps.request import accept, operation_in_progress, refuse, request_of
 from kvoperator.model.advice import Advice, Diagnosis, advise
-from kvoperator.model.conditions import Reason
+from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_RECOVER_FROM
 from kvoperator.model.observed import ObservedPod
 from kvoperator.model.status import Operation, OperationType, Step
@@ -43,6 +43,10 @@ def take_recover_request(context: Context) -> Decision | None:
         # These pods may restore the quorum, and a recovery would lose what only they have stored.
         message = f"{request}: the pods first have {START_S:.0f} s to restore the quorum"
         return wait(message, reason=Reason.RECOVERING)
+    if context.observed.status.reason(ConditionType.AVAILABLE) == Reason.WAKING:
+        return wait(
+            f"{request}: the members are still starting, and may restore the quorum", reason=Reason.RECOVERING
+        )
     claim = context.observed.claim(ordinal)
     # A member that answers has its volume, even if somebody has removed the labels.
     is_own = claim in context.own_claims or ordinal in context.observed.statuses
