@@ -47,6 +47,9 @@ MONITORING_PROGRAMS = {
     "prometheus-config-reloader": f"{_PROMETHEUS_OPERATOR}/cmd/prometheus-config-reloader",
     "kube-state-metrics": "k8s.io/kube-state-metrics/v2",
 }
+FLUX_PROGRAMS = {
+    f"{kind}-controller": f"github.com/fluxcd/{kind}-controller" for kind in ("source", "kustomize", "helm")
+}
 
 
 def missing_packages() -> list[str]:
@@ -118,7 +121,7 @@ def build_cert_manager() -> None:
 
 def build_firewall() -> None:
     """Build the program that enforces NetworkPolicies. Only the nightly tests need it."""
-    _build_platform(FIREWALL_PROGRAMS)
+    _build_programs("platform", FIREWALL_PROGRAMS)
 
 
 def build_monitoring() -> None:
@@ -128,18 +131,25 @@ def build_monitoring() -> None:
         _install_from_conda(layout.ROOT / "prometheus", layout.PROMETHEUS)
         prometheus.unlink(missing_ok=True)
         prometheus.symlink_to(layout.ROOT / "prometheus/bin/prometheus")
-    _build_platform(MONITORING_PROGRAMS)
+    _build_programs("platform", MONITORING_PROGRAMS)
     crds = "example/prometheus-operator-crd"
     _save_crds("prometheus-operator", layout.SOURCES / "platform", _PROMETHEUS_OPERATOR, crds)
 
 
-def _build_platform(packages: Mapping[str, str]) -> None:
-    with locked("platform"):
+def build_flux() -> None:
+    """Build Flux's controllers and fetch their CRDs. Only a nightly test needs them."""
+    _build_programs("flux", FLUX_PROGRAMS)
+    for name, module in FLUX_PROGRAMS.items():
+        _save_crds(name, layout.SOURCES / "flux", module, "config/crd/bases")
+
+
+def _build_programs(folder: str, packages: Mapping[str, str]) -> None:
+    with locked(folder):
         for name, package in packages.items():
             if not (layout.BIN / name).exists():
                 say(f"compiling {name} (minutes, once)")
                 flags = (QUICK_BUILD, "-ldflags", "-s -w", "-o", layout.BIN / name)
-                run("go", "build", *flags, package, cwd=layout.SOURCES / "platform", env=_go_environment())
+                run("go", "build", *flags, package, cwd=layout.SOURCES / folder, env=_go_environment())
 
 
 def _save_crds(name: str, sources: Path, module: str, folder: str) -> None:

@@ -5,7 +5,7 @@
     kube build [etcd]        fetch or compile the lab's programs; or etcd alone
     kube build etcd37        compile the server of etcd 3.7, which some tests and the benchmarks need
     kube build cert-manager  compile cert-manager's controllers, which only a nightly test needs
-    kube build firewall | monitoring | newest-api-server | docker | kind
+    kube build firewall | monitoring | flux | newest-api-server | docker | kind
                              compile or fetch what these nightly tests need
     kube system DIR SUITE PACKAGE...
                              make a file system of Debian with these packages, unless DIR exists
@@ -59,6 +59,7 @@ from kubelab.binaries import (
     build_etcd,
     build_etcd37,
     build_firewall,
+    build_flux,
     build_monitoring,
     build_newest_api_server,
     missing_packages,
@@ -184,7 +185,7 @@ def _parser() -> argparse.ArgumentParser:
     command = commands.add_parser("build")
     builds = {None: build, "etcd": build_etcd, "etcd37": build_etcd37, "cert-manager": build_cert_manager}
     builds |= {"newest-api-server": build_newest_api_server, "docker": docker.build, "kind": kind.build}
-    builds |= {"firewall": build_firewall, "monitoring": build_monitoring}
+    builds |= {"firewall": build_firewall, "monitoring": build_monitoring, "flux": build_flux}
     command.add_argument("only", nargs="?", choices=[name for name in builds if name])
     command.set_defaults(run=lambda arguments: builds[arguments.only]())
 
