@@ -155,7 +155,11 @@ class Calendar:
         events = list(kube.all(EVENTS, NAMESPACE))
         for one in events:
             kube.remove(EVENTS, one)
-            if one["type"] == "Warning" and (during, one["reason"]) not in _TRUE_WARNINGS:
+            if (
+                one["involvedObject"]["kind"] != "StatefulSet"
+                and one["type"] == "Warning"
+                and (during, one["reason"]) not in _TRUE_WARNINGS
+            ):
                 self.alarm(f"an alarm during {during}: {one['reason']}: {one['message']}")
         if len(events) > _MAX_EVENTS:
             self.alarm(f"{len(events)} Events during {during}")

@@ -95,7 +95,9 @@ def _why_not_serving(readers: Readers, ordinal: int, warnings: Warnings) -> tupl
     if not is_member and (refusal := context.observed.readers.refusals.get(pod.name)):
         return read_refusal(refusal)
     if not pod.is_running:
-        is_stuck = pod.is_stuck or means_missing_class(warning)
+        # A new pod may start before its predecessor's member is removed. It then exits, and is replaced.
+        is_too_early = pod.has_given_up and context.now_s - max(pod.created_s, pod.placed_s or 0) < START_S
+        is_stuck = (pod.is_stuck and not is_too_early) or means_missing_class(warning)
         return unhealthy if is_stuck else changing, warning or pod.message or "starting"
     if not is_member:
         return changing, "waiting to be added"

@@ -223,8 +223,12 @@ def _awaits_its_turn(context: Context, pod: ObservedPod) -> bool:
     operation, member = context.operation, context.view.by_ordinal.get(pod.ordinal)
     if pod.cause is not Reason.CRASH_LOOP or context.view.membership is None:
         return False
-    is_older = operation is not None and pod.created_s < operation.started_s
-    return member is None or (is_older and not member.has_started)
+    if member is None or operation is None:
+        return member is None
+    # The pod's status may be older than the member's start.
+    has_crashed_since = pod.last_exit is not None and pod.last_exit.finished_s > operation.started_s
+    is_older = member.is_learner and pod.created_s < operation.started_s
+    return is_older and not (member.has_started and has_crashed_since)
 
 
 def _pod_cause(pod: ObservedPod, now_s: float) -> Reason | None:
