@@ -13,7 +13,7 @@ from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.cloud import severity, slow_down
 from kvtest.operator.follower import FOLLOW
 from kvtest.operator.lifecycle import MISSING_VERSION, NODES
-from kvtest.operator.mistakes import annotate, identities, pod_uids, settled, turns
+from kvtest.operator.mistakes import annotate, identities, pod_uids, scale_stateful_set, settled, turns
 from kvtest.operator.pace import SLOW
 from kvtest.operator.pod_states import SIMULATED_STATES, starting_status, states_of
 from kvtest.operator.restores import RestoringWorld
@@ -328,3 +328,16 @@ async def test_a_volume_stays_while_its_pod_only_lacks_room():
     await turns(world, 14, seconds=60)
     await world.settle()
     assert identities(world) == before
+
+
+async def test_a_blank_pod_that_finds_nobody_to_join_says_nothing_about_a_version():
+    world = await settled(1, upgrade={"snapshotTarget": BACKUP["target"]})
+    world.change_spec({"hibernated": True})
+    await turns(world, 8)
+    world.lifecycle.times_s["node", "demo-0"] = world.now_s + 400
+    world.change_spec({"hibernated": False, "version": "2"})
+    await turns(world, 4)
+    scale_stateful_set(world, 2)
+    await turns(world, 10, seconds=30)
+    assert "NotAdded" in str(world.kube.find(PODS, NAMESPACE, "demo-1")["status"])
+    assert world.status()["upgrade"]["phase"] == "Checking"

@@ -34,6 +34,7 @@ __all__ = [
 
 
 async def until(world: Site, what: str, holds: Callable[[], object], within_s: int = 150) -> None:
+    within_s *= world.lifecycle.pace.turn_s
     for _ in range(within_s // 5):
         await turns(world, 1, seconds=5)
         if holds():

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from kvoperator.cluster.plan.facts.faults import has_reported_no_data
 from kvoperator.cluster.plan.facts.origin import is_copy
 from kvoperator.manifests.workload import spec_hash
 from kvoperator.model import names
@@ -108,7 +109,8 @@ def is_broken(pod: ObservedPod) -> bool:
 
 def _may_be_broken(pod: ObservedPod) -> bool:
     is_misconfigured = pod.waiting_reason == "CreateContainerConfigError"
-    return pod.is_failing and pod.cause in _IMAGE_CAUSES and not is_misconfigured
+    is_alone = pod.cause is Reason.CRASH_LOOP and has_reported_no_data(pod, 0)  # it has found nobody to join
+    return pod.is_failing and pod.cause in _IMAGE_CAUSES and not (is_misconfigured or is_alone)
 
 
 def is_upgrade_forced(spec: ClusterSpec, upgrade: Upgrade) -> bool:

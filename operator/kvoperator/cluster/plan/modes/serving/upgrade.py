@@ -196,7 +196,8 @@ def _why_failed(context: Context, pod: ObservedPod) -> str:
     member = view.by_ordinal.get(pod.ordinal)
     if pod.is_terminating or pod.is_node_lost or fault_of(pod) is not None:
         return ""
-    if view.membership is not None and member is None:
+    members = context.observed.status.member_ids if view.membership is None else view.by_ordinal
+    if members and pod.ordinal not in members:
         return ""
     if is_broken(pod):
         return f"{pod.name} doesn't start: {pod.message or pod.waiting_reason}"
