@@ -59,6 +59,10 @@ def test_the_cluster_makes_progress_after_broken_snapshots_and_backups() -> None
     run_until_seen(expected, PLANS["broken-streams"])
 
 
+def test_doubts_about_a_leader_are_harmless_even_if_they_are_wrong() -> None:
+    run_until_seen({"false suspicion", "leader given up"}, replace(PLANS["short-outages"], seconds=6.0))
+
+
 def test_a_cluster_follows_its_source_and_takes_over() -> None:
     expected = {"passed on", "refill", "follower killed", "compared with the source", "switched"}
     run_until_seen(expected, PLANS["following"])
@@ -81,7 +85,7 @@ def test_reads_are_answered_during_a_committed_deletion(voters: int) -> None:
 
 def test_a_new_reader_with_a_full_disk_raises_no_alarm() -> None:
     """With this seed, a reader's disk is nearly full before it has applied its own addition."""
-    assert run(90, PLANS["readers"])["acknowledged"]
+    assert run(90, replace(PLANS["readers"], elects_early=False))["acknowledged"]
 
 
 def fingerprint() -> str:

@@ -114,7 +114,7 @@ class Gate:
         if self.state.is_learner and not allowed_on_learner:
             raise LearnerNotSupportedError
         # Check the leader first: there almost always is one, and reading metadata costs more.
-        if self._replica.node.leader_id == 0 and call.metadata.get("hasleader") == "true":
+        if self._replica.node.is_leaderless and call.metadata.get("hasleader") == "true":
             raise NoLeaderError
 
     def check_data_complete(self) -> None:

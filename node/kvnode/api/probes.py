@@ -137,7 +137,7 @@ class Probes:
             name = AlarmType.Name(AlarmType.ValueType(alarm))
             if name not in excluded_alarms:
                 return HealthAnswer(False, f"ALARM {name}")
-        if not serializable and self._member.consensus.node.leader_id == 0:
+        if not serializable and self._member.consensus.node.is_leaderless:
             return HealthAnswer(False, "RAFT NO LEADER")
         if not serializable and not self._member.is_published:
             return HealthAnswer(False, "NOT PUBLISHED")
@@ -172,7 +172,7 @@ class Probes:
         leader_lost = asyncio.Event()
 
         def check_leader() -> None:
-            if member.consensus.node.leader_id == 0:
+            if member.consensus.node.is_leaderless:
                 leader_lost.set()
 
         unsubscribe = member.consensus.on_leader_change(check_leader)
@@ -185,6 +185,7 @@ class Probes:
                     (read_task, loss_task), timeout=DISK_CHECK_S, return_when=asyncio.FIRST_COMPLETED
                 )
                 await self._disk_io()
+                check_leader()  # an early election may have failed
             if not read_task.done():
                 raise NoLeaderError
             read_task.result()

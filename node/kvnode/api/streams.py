@@ -179,6 +179,7 @@ class Streams:
             self._timer = None
         if self._member.consensus.node.leader_id == 0:
             delay_s = ELECTIONS_WITHOUT_LEADER * self._member.config.election_timeout_ms / 1000
+            delay_s += self._member.consensus.grace_s
             self._timer = asyncio.get_running_loop().call_later(delay_s, self._leader_missing)
 
     def _leader_missing(self) -> None:

@@ -5,6 +5,10 @@ log first, then the lowest ID.  A pre-candidate withdraws when it hears from one
 member's request travels ahead of its answer.  So only the first one stands, however slow the network is.  The
 random timeout is the fallback.  Safety doesn't depend on who stands, or when (Raft paper 5.6).
 
+When the leader's machine seems silent, the fault may be in this member's own link.  So the member only
+*doubts* its leader: it asks for pre-votes, but goes on following.  Once a second voter asks for a vote or
+grants one, it *gives up* the leader, and the election runs as above.
+
 Administrators keep a remote member from leading by giving it a long election timeout.  So before each
 campaign, a member gives a head start to the connected voters whose timeout is less than half of its own.
 A new term doesn't renew the head start.  Otherwise, without PreVote, a voter that can't win would prevent
@@ -26,7 +30,10 @@ __all__ = [
     "campaign",
     "campaign_soon",
     "count_durable_vote",
+    "doubt_leader",
+    "give_up_leader",
     "handle_vote_response",
+    "is_leader_late",
     "leader_gone",
     "preferred_leaders",
     "repeat_pre_vote",
@@ -74,8 +81,8 @@ def campaign(state: RaftState, *, is_transfer: bool = False) -> None:
         _elect(state, is_transfer=is_transfer)
 
 
-def _give_head_start(state: RaftState) -> bool:
-    """Put off a campaign if voters with a much shorter timeout may win.  Return whether there are any."""
+def _quicker_voters(state: RaftState) -> dict[MemberId, float]:
+    """Return the possible candidates with a much shorter election timeout, and their timeouts in ticks."""
     timeouts: dict[MemberId, float] = {}
     for voter in state.tracker.conf_state.voters:
         ticks = (
@@ -83,6 +90,12 @@ def _give_head_start(state: RaftState) -> bool:
         )
         if ticks is not None and _is_much_longer(state.config.election_timeout_ticks, ticks):
             timeouts[voter] = ticks
+    return timeouts
+
+
+def _give_head_start(state: RaftState) -> bool:
+    """Put off a campaign if voters with a much shorter timeout may win.  Return whether there are any."""
+    timeouts = _quicker_voters(state)
     if not timeouts:
         return False
     state.become_follower(state.term, NO_MEMBER)  # or it would ignore their requests
@@ -159,9 +172,39 @@ def leader_gone(state: RaftState, member_id: MemberId) -> None:
         state.repeats_pre_vote = bool(state.tracker.votes)
 
 
+def is_leader_late(state: RaftState) -> bool:
+    """Return whether this voter has missed a heartbeat and a fifth of its timeout, but has no doubt yet."""
+    config = state.config
+    late_ticks = max(config.heartbeat_interval_ticks + 1, config.election_timeout_ticks // 5)
+    return (
+        state.election_elapsed_ticks >= late_ticks
+        and state.role is Role.FOLLOWER
+        and state.leader_id != NO_MEMBER
+        and not state.doubts_leader
+        and config.pre_vote
+        and state.tracker.is_voter(state.member_id)
+    )
+
+
+def doubt_leader(state: RaftState, member_id: MemberId) -> None:
+    """Handle a leader whose machine seems silent.  Clients and the election timer notice nothing yet."""
+    if state.leader_id == member_id and is_leader_late(state):
+        state.doubts_leader = True
+        repeat_pre_vote(state)
+
+
+def give_up_leader(state: RaftState) -> None:
+    """Handle a doubt that a second voter shares."""
+    state.given_up_term = state.term
+    state.begin_grace()
+    leader_gone(state, state.leader_id)
+
+
 def repeat_pre_vote(state: RaftState) -> None:
-    """Ask again, because a member ignores the request until it knows that the leader has gone."""
-    if state.repeats_pre_vote:
+    """Ask again, because a member ignores the request until it doubts the leader or knows that it is gone."""
+    if state.repeats_pre_vote or (
+        state.doubts_leader and state.is_promotable() and not _quicker_voters(state)
+    ):
         _request_votes(state, is_pre_vote=True, is_transfer=False)
 
 
@@ -237,7 +280,7 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> None:
         state.vote = request.from_id
         state.election_elapsed_ticks = 0
         state.events.append(VoteCast(state.term, request.from_id))
-    elif not state.config.pre_vote and state.vote == state.leader_id == NO_MEMBER:
+    elif (state.grace_ticks or not state.config.pre_vote) and state.vote == state.leader_id == NO_MEMBER:
         campaign_soon(state)  # the candidate's log is shorter, and its term has restarted the timeout
     # The vote must be durable before it is sent, or this member could vote twice in one term after a crash
     # (Raft thesis 3.8).

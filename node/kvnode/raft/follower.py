@@ -48,6 +48,7 @@ def step(state: RaftState, message: Message) -> None:
 
 def _record_leader_contact(state: RaftState, message: AppendEntries | Heartbeat | InstallSnapshot) -> None:
     state.election_elapsed_ticks = 0
+    state.doubts_leader = False
     if state.leader_id != message.from_id:
         state.become_follower(state.term, message.from_id)
     if not state.tracker.is_voter(message.from_id):

@@ -62,6 +62,8 @@ class RawNode:
 
     def tick(self) -> None:
         state = self._state
+        if state.grace_ticks:
+            state.grace_ticks -= 1
         if state.role is Role.LEADER:
             leader.tick(state)
             return
@@ -167,6 +169,10 @@ class RawNode:
     def report_gone(self, member_id: MemberId) -> None:
         """Report that the process of ``member_id`` has ended.  If it was the leader, campaign soon."""
         election.leader_gone(self._state, member_id)
+
+    def report_silent(self, member_id: MemberId) -> None:
+        """Report that the machine of ``member_id`` acknowledges nothing.  It matters if that member leads."""
+        election.doubt_leader(self._state, member_id)
 
     def await_commits(self, *, on: bool) -> None:
         """Set whether clients of this member, such as watches, wait for every commit.  Initially none do.
@@ -330,6 +336,21 @@ class RawNode:
     def leader_id(self) -> MemberId:
         """The leader of this term; 0 if it is not known."""
         return self._state.leader_id
+
+    @property
+    def is_leader_late(self) -> bool:
+        """Whether it is time to find out if the leader's machine is silent."""
+        return election.is_leader_late(self._state)
+
+    @property
+    def grace_ticks(self) -> int:
+        """For how many more ticks this member would have kept its leader, but for an early election."""
+        return self._state.grace_ticks
+
+    @property
+    def is_leaderless(self) -> bool:
+        """Whether to tell clients that there is no leader.  During an early election, they wait instead."""
+        return self._state.leader_id == NO_MEMBER and not self._state.grace_ticks
 
     @property
     def commit_index(self) -> Index:

@@ -39,9 +39,12 @@ class RaftState:
         "delays_notices",
         "delays_reads",
         "dirty",
+        "doubts_leader",
         "election_deadline_ticks",
         "election_elapsed_ticks",
         "events",
+        "given_up_term",
+        "grace_ticks",
         "handover_pause_ticks",
         "has_delayed",
         "has_delayed_batch",
@@ -106,6 +109,12 @@ class RaftState:
         self.repeats_pre_vote = False
         """Only the first pre-vote after a leader's end is repeated.  A member that can't win would otherwise
         make its rivals withdraw forever."""
+        self.doubts_leader = False
+        """The leader's machine seems silent, but no other voter has agreed yet; see ``election``."""
+        self.given_up_term: Term = 0
+        """The last term whose leader this member gave up after a doubt."""
+        self.grace_ticks = 0
+        """Counts down after an early election has taken this member's leader; see ``begin_grace``."""
         self.awaited_candidates: set[MemberId] = set()
         """This member is due to campaign, but gives these voters a head start; see ``election``."""
 
@@ -192,6 +201,14 @@ class RaftState:
         log.append((Entry(self.term, log.last_index + 1, EntryKind.NORMAL, b""),))
         self.dirty = True
 
+    def begin_grace(self) -> None:
+        """Note how long this member would have kept its leader, but for an early election.
+
+        That is at least an election timeout.  The election must cost clients nothing in this time.
+        """
+        remaining_ticks = self.election_deadline_ticks - self.election_elapsed_ticks
+        self.grace_ticks = max(remaining_ticks, self.config.election_timeout_ticks)
+
     def _reset(self, term: Term) -> None:
         if term != self.term:
             self.term = term
@@ -216,6 +233,7 @@ class RaftState:
     def _set_leader(self, leader_id: MemberId) -> None:
         if leader_id != self.leader_id:
             self.leader_id = leader_id
+            self.doubts_leader = False
             self.awaited_candidates.clear()
             self.events.append(LeaderChanged(self.term, leader_id))
 

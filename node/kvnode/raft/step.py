@@ -33,6 +33,8 @@ _TERMLESS = (Propose, ProposeConfChange, ReadIndexRequest, ReadIndexResponse, Tr
 
 def step(state: RaftState, message: Message) -> None:
     """Handle a message from another member."""
+    if state.doubts_leader and _shares_doubt(state, message):
+        election.give_up_leader(state)
     if message.term != state.term and not isinstance(message, _TERMLESS):
         if message.term < state.term:
             _answer_outdated(state, message)
@@ -53,6 +55,14 @@ def step(state: RaftState, message: Message) -> None:
         candidate.step(state, message)
 
 
+def _shares_doubt(state: RaftState, message: Message) -> bool:
+    return (
+        isinstance(message, RequestVote | RequestVoteResponse)
+        and message.term > state.term
+        and state.tracker.is_voter(message.from_id)
+    )
+
+
 def _admit_higher_term(state: RaftState, message: Message) -> bool:
     """Switch to the message's higher term if necessary.  Return whether to handle the message."""
     if isinstance(message, RequestVote):
@@ -69,6 +79,9 @@ def _admit_higher_term(state: RaftState, message: Message) -> bool:
             f"member {message.from_id:x} is in term {message.term}, this one in {state.term}"
         )
     is_leader = isinstance(message, AppendEntries | Heartbeat | InstallSnapshot)
+    is_transfer = isinstance(message, RequestVote) and message.is_transfer
+    if state.has_live_leader() and not (is_leader or is_transfer):
+        state.begin_grace()  # others have given up this leader
     state.become_follower(message.term, message.from_id if is_leader else NO_MEMBER)
     return True
 
@@ -77,8 +90,11 @@ def _is_disruptive(state: RaftState, request: RequestVote) -> bool:
     """Return whether to ignore a vote request: the leader is alive and did not request the election.
 
     Otherwise a removed member, or one that was disconnected, would force the leader to step down (Raft thesis
-    4.2.3).
+    4.2.3).  A member that has just given up its leader votes even if that leader is back.  The candidate's
+    term deposes the leader anyway, and without the vote the cluster would have none for a whole timeout.
     """
+    if state.grace_ticks and not request.is_pre_vote and request.term == state.given_up_term + 1:
+        return False
     return not request.is_transfer and state.has_live_leader()
 
 

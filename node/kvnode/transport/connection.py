@@ -71,6 +71,8 @@ class PeerConnection:
         self.feature_level = 0
         #: Whether that side may check a snapshot's SHA-256.  See ``NEEDS_NO_SHA256``.
         self.needs_sha256 = True
+        #: Whether that side has announced ``KNOWS_EARLY_ELECTIONS``.
+        self.knows_early_elections = False
         #: Bytes before encryption, so that the counts of both sides can be compared (see ``hangs``).
         self.sent_bytes = 0
         self.received_bytes = 0

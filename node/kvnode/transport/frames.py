@@ -18,6 +18,7 @@ __all__ = [
     "FRAME_HEAD_BYTES",
     "FRAME_LIMIT_BYTES",
     "HELLO_LIMIT_BYTES",
+    "KNOWS_EARLY_ELECTIONS",
     "NEEDS_NO_SHA256",
     "PING",
     "REQUEST_HEAD",
@@ -60,6 +61,9 @@ HELLO_LIMIT_BYTES = 64 * 2**10
 #: Follows the feature level in a WELCOME, from members that check a peer's snapshot without its SHA-256.
 #: Members up to 0.8.0 neither send nor read it.
 NEEDS_NO_SHA256 = b"\1"
+#: Follows that, from members whose clients lose nothing if a silent leader is replaced before the election
+#: timeout.  Members up to 0.9.0 neither send nor read it.
+KNOWS_EARLY_ELECTIONS = b"\1"
 
 
 class FrameType(IntEnum):

@@ -36,6 +36,7 @@ from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.core.state import State
 from kvnode.server.errors import (
+    LeaderChangedError,
     LearnerNotReadyError,
     NoLeaderError,
     NotEnoughStartedMembersError,
@@ -46,7 +47,7 @@ from kvnode.server.errors import (
 from kvnode.server.polling import wait_until
 from kvnode.server.ports import PeerTransport
 from kvnode.server.stats import MemberStats
-from kvnode.status import KvError, StatusCode
+from kvnode.status import KvError
 from kvnode.storage.seal import FIRST_REVISION
 
 __all__ = ["Reconfiguration"]
@@ -167,7 +168,7 @@ class Reconfiguration:
         """Have the leader make a change, then wait until this member has applied it too."""
         try:
             body = await self._calls.ask_leader(
-                method, json.dumps(request).encode(), should_retry=_was_refused_by_follower
+                method, json.dumps(request).encode(), should_retry=_was_certainly_not_made
             )
         except NoLeaderError:
             if method == "member_add":
@@ -350,9 +351,11 @@ def _count_started(voters: Sequence[MemberRecord]) -> int:
     return sum(1 for voter in voters if voter.name)
 
 
-def _was_refused_by_follower(error: KvError) -> bool:
-    """Return whether the member asked was not the leader.  It proposed nothing, so asking again is safe."""
-    return error.code == StatusCode.FAILED_PRECONDITION and str(error) == NotLeaderError.text
+def _was_certainly_not_made(error: KvError) -> bool:
+    """Return whether asking again is safe: the member didn't lead, or its entry was lost with its term."""
+    return any(
+        (error.code, str(error)) == (kind.code, kind.text) for kind in (NotLeaderError, LeaderChangedError)
+    )
 
 
 def _record(fields: dict[str, Any]) -> MemberRecord:

@@ -30,11 +30,12 @@ from kvnode.raft.errors import ImpossibleMessageError
 from kvnode.raft.events import Event, LeaderChanged
 from kvnode.raft.messages import InstallSnapshot, Message, Propose
 from kvnode.raft.ready import Persist, Role
-from kvnode.raft.types import SnapshotMetadata
+from kvnode.raft.types import MemberId, SnapshotMetadata
 from kvnode.server.core.applying import Applying
 from kvnode.server.core.effects import Apply, Effect, Report, Send, Write
 from kvnode.server.core.failure import Failure
 from kvnode.server.core.group_commit import GroupCommit
+from kvnode.server.core.leader_probe import LeaderProbe
 from kvnode.server.core.outcomes import resolver
 from kvnode.server.core.proposals import Proposals, Waiter
 from kvnode.server.core.reactions import ConsensusCallbacks, StagedState
@@ -107,7 +108,10 @@ class Consensus:
 
         self._paces_messages = config.pace_messages
         self._tick_s = config.heartbeat_interval_ms / 1000.0
-        self._lease_extend_s = config.election_timeout_ms / 1000.0
+        self._election_timeout_ms = config.election_timeout_ms
+        self._probe: LeaderProbe | None = None
+        #: The term of the last leader that this member has known.
+        self._led_term = 0
         self._beat: Beat
         self._last_tick_s = 0.0
         self._tick_handle: asyncio.TimerHandle | None = None
@@ -124,6 +128,7 @@ class Consensus:
         """Start the ticks and turns.  Messages that came earlier were ignored, as if they were lost."""
         self._transport = transport
         self._callbacks = reactions
+        self._probe = LeaderProbe(self.node, transport, self._election_timeout_ms, self._report_silent)
         self.applying.start(reactions)
         self._is_running = True
         self._last_tick_s = self._loop.time()
@@ -137,6 +142,8 @@ class Consensus:
         for handle in (self._tick_handle, self._delay_handle, self._group_handle):
             if handle is not None:
                 handle.cancel()
+        if self._probe is not None:
+            self._probe.stop()
         self.applying.stop()
         self.proposals.abandon()
         self._reads.abandon()
@@ -150,6 +157,15 @@ class Consensus:
     def campaign(self) -> None:
         """Start an election now instead of at the next election timeout."""
         self.failure.guard(self.node.campaign)
+        self.wake()
+
+    @property
+    def grace_s(self) -> float:
+        """For how much longer this member would have kept its leader, but for an early election."""
+        return self.node.grace_ticks * self._tick_s
+
+    def _report_silent(self, leader_id: MemberId) -> None:
+        self.failure.guard(partial(self.node.report_silent, leader_id))
         self.wake()
 
     def on_leader_change(self, callback: Callable[[], None]) -> Callable[[], None]:
@@ -327,6 +343,8 @@ class Consensus:
         self._last_tick_s = now_s
         self.failure.guard(lambda: self._callbacks.tick(elapsed_s))
         self.failure.guard(self.replica.tick)
+        if self._probe is not None and self._is_running:
+            self._probe.tick()
         stats.proposals_failed += self.proposals.expire(now_s)
         self._reads.expire(now_s)
         stats.read_indexes_failed = self._reads.failed
@@ -441,11 +459,17 @@ class Consensus:
             log.debug("%s", event)
             if isinstance(event, LeaderChanged):
                 if event.leader_id:
-                    self._stats.leader_changes += 1
+                    # Don't count a leader that returns during an early election, or alerts would count
+                    # one outage twice.
+                    if event.term != self._led_term or not self.node.grace_ticks:
+                        self._stats.leader_changes += 1
+                    self._led_term = event.term
                     log.info("member %x leads term %d", event.leader_id, event.term)
                 else:
                     log.warning("no leader is known in term %d", event.term)
-        self.replica.update_lease_clocks(events, self._loop.time(), self._lease_extend_s)
+        # The clients of a lost node need time to move, so leases keep the time that an early election saves.
+        extend_s = self._election_timeout_ms / 1000.0 + self.grace_s
+        self.replica.update_lease_clocks(events, self._loop.time(), extend_s)
         if any(isinstance(event, LeaderChanged) for event in events):
             for callback in list(self._leader_callbacks):
                 try:

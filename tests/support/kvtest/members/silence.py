@@ -42,6 +42,12 @@ class Silence:
     def connected(self, member_id: int) -> bool:
         return False
 
+    async def is_silent(self, member_id: int) -> bool:
+        return False
+
+    def knows_early_elections(self, member_id: int) -> bool:
+        return False
+
     def connected_both_ways(self, member_id: int) -> bool:
         return False
 

@@ -70,6 +70,7 @@ class RaftFuzz:
             (self._campaign, 0.2 * plan.unrest),
             (self._unreachable, 0.3),
             (self._gone, 0.3),
+            (self._silent, 2.0),
             (self._delay_notices, 2),
             (self._delay_entries_and_reads, 2),
             (self._hold_committed, 2),
@@ -209,6 +210,12 @@ class RaftFuzz:
         number, other = self._some(), self._some()
         if number is not None and other is not None:
             self.world[number].report_gone(other)
+
+    def _silent(self) -> None:
+        """Tell a member that its leader's machine is silent, whether or not that is true."""
+        number = self._some()
+        if number is not None:
+            self.world[number].report_silent(self.world[number].leader_id)
 
     def _conf_change(self) -> None:
         number = self._some()

@@ -113,6 +113,16 @@ class SimFaults:
         world.note("partition", sorted(inside), len(cut))
         world.after(rng.choice([0.3, 2.0, 5.0]), partial(world.network.sever, set()))
 
+    def interrupt(self) -> None:
+        """Cut off one member so briefly that it may return in the middle of an early election."""
+        world = self._world
+        process = self._leader_or_somebody(0.8)
+        if process is not None:
+            cut = {(a, b) for a in world.disks for b in world.disks if process.member_id in (a, b) and a != b}
+            world.network.sever(cut)
+            world.note("outage", process.member_id)
+            world.after(world.chance.uniform(0.2, 0.5), partial(world.network.sever, set()))
+
     def silence_sender(self) -> None:
         """Let the next member that sends a snapshot fall silent in the middle of it."""
         self._world.network.silent_senders += 1

@@ -35,6 +35,12 @@ class SimPlan:
     duplicate: float = 0.05
     late: float = 0.05
     partitions: float = 0.2
+    #: The leader or another member is cut off for less than an election timeout.
+    outages: float = 0.0
+    #: Whether a silent leader is replaced before the election timeout.
+    elects_early: bool = True
+    #: The chance that a probe takes a late leader for a silent one.
+    false_suspicions: float = 0.2
     #: Each snapshot arrives a second time after this many seconds; 0 for never.
     snapshot_again_s: float = 0.0
     #: Senders of snapshots that fall silent.
@@ -166,6 +172,12 @@ PLANS = {
     "short-memory": SimPlan(
         floods=40.0, resizes=0.5, writes=8.0, reads=3.0, watches=3.0, backups=0.0, log_entries=300
     ),
+    "short-outages": SimPlan(
+        outages=1.0, false_suspicions=0.8, loss=0.1, writes=15.0, watches=5.0, partitions=0.05, crashes=0.05
+    ),
+    "short-outages-of-five": SimPlan(
+        voters=5, seconds=15.0, outages=1.0, false_suspicions=0.8, loss=0.1, writes=15.0, conf_changes=0.3
+    ),
 }
 
 
@@ -212,6 +224,7 @@ _RATES = {
     "quota_writes": "v",
     "floods": "F",
     "resizes": "R",
+    "outages": "O",
 }
 _KINDS = {letter: kind for kind, letter in _RATES.items()}
 

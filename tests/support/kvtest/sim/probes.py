@@ -11,6 +11,7 @@ from kvnode.apply.levels import HISTORY_LEVEL
 from kvnode.base.steps import Steps
 from kvnode.pb.rpc_pb2 import AlarmType
 from kvnode.raft.config import RaftConfig
+from kvnode.raft.events import BecameLeader, Event
 from kvnode.raft.messages import Message
 from kvnode.raft.quorum import majority
 from kvnode.raft.raw_node import RawNode
@@ -24,6 +25,7 @@ from kvnode.status import KvError
 from kvnode.storage.errors import StorageError
 from kvnode.storage.log_store import LogStore
 from kvtest.raft.invariants import InvariantBrokenError
+from kvtest.sim.doubts import DoubtChecker
 from kvtest.sim.loop import running_process
 from kvtest.sim.times import EPOCH_S
 
@@ -63,11 +65,17 @@ class WatchedNode(RawNode):
         self._heard: dict[MemberId, int] = {}
         self._leads: tuple[int, ConfState | None] = (0, None)
         self._stalled_ticks = 0
+        self.doubts = DoubtChecker(self, ELECTION_TICKS, world.counts)
+
+    def report_silent(self, member_id: MemberId) -> None:
+        with self.doubts.doubting():
+            super().report_silent(member_id)
 
     def step(self, message: Message) -> None:
         self._heard[message.from_id] = self._ticks
         last_index = self.last_index
-        super().step(message)
+        with self.doubts.stepping(message):
+            super().step(message)
         self._note_appended(last_index)
         self._checker.stepped(self)
 
@@ -98,6 +106,7 @@ class WatchedNode(RawNode):
     def tick(self) -> None:
         self._ticks += 1
         super().tick()
+        self.doubts.ticked()
         self._leads_with_quorum()
         self._hands_over()
 
@@ -180,6 +189,12 @@ class WatchedReplica(Replica):
         world.clients.check_leases(process)
         process.may_crash()
         return batch
+
+    def update_lease_clocks(self, events: Sequence[Event], now_s: float, extend_s: float) -> None:
+        if any(isinstance(event, BecameLeader) for event in events):
+            assert isinstance(self.node, WatchedNode)
+            self.node.doubts.check_lease_extension(extend_s / TICK_S)
+        super().update_lease_clocks(events, now_s, extend_s)
 
     def _slowed(self, steps: Steps[AppliedBatch], entries: tuple[Entry, ...]) -> Steps[AppliedBatch]:
         """Make deletions take long, and a different time on each member."""

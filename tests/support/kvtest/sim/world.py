@@ -101,6 +101,7 @@ class SimWorld:
             "requests": partial(ask_anything, self),
             "crashes": self.faults.crash,
             "partitions": self.faults.partition,
+            "outages": self.faults.interrupt,
             "freezes": self.faults.freeze,
             "jumps": self.faults.jump_clock,
             "slow_disks": self.faults.slow_disk,

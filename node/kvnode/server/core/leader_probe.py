@@ -1,0 +1,55 @@
+"""Asks the transport whether a late leader's machine is silent, and tells the Raft core if it is."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from kvnode.raft.raw_node import RawNode
+from kvnode.raft.types import MemberId
+from kvnode.server.ports import PeerTransport
+
+__all__ = ["MAX_PROBING_TIMEOUT_MS", "LeaderProbe"]
+
+log = logging.getLogger(__name__)
+
+#: A member with a longer election timeout than this, the default, always waits for all of it.  Its
+#: administrator may expect outages of the network, or pauses of whole machines.
+MAX_PROBING_TIMEOUT_MS = 1000
+
+
+class LeaderProbe:
+    """Runs one probe at a time.  ``on_silent`` gets the ID of a leader that is silent."""
+
+    def __init__(
+        self,
+        node: RawNode,
+        transport: PeerTransport,
+        election_timeout_ms: int,
+        on_silent: Callable[[MemberId], None],
+    ) -> None:
+        self._node = node
+        self._transport = transport
+        self._is_on = election_timeout_ms <= MAX_PROBING_TIMEOUT_MS
+        self._on_silent = on_silent
+        self._task: asyncio.Task[None] | None = None
+
+    def tick(self) -> None:
+        is_idle = self._task is None or self._task.done()
+        if self._is_on and is_idle and self._node.is_leader_late and self._all_voters_are_prepared():
+            self._task = asyncio.get_running_loop().create_task(self._probe())
+
+    def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    def _all_voters_are_prepared(self) -> bool:
+        """An early election would fail calls on a voter of 0.9.0 or earlier, and shorten its leases."""
+        others = (voter for voter in self._node.conf_state.voters if voter != self._node.member_id)
+        return all(map(self._transport.knows_early_elections, others))
+
+    async def _probe(self) -> None:
+        node = self._node
+        leader_id, term = node.leader_id, node.term
+        if await self._transport.is_silent(leader_id) and node.term == term and node.is_leader_late:
+            log.warning("the machine of leader %x acknowledges nothing; asking the other voters", leader_id)
+            self._on_silent(leader_id)

@@ -1,0 +1,72 @@
+"""Tells a silent machine from a paused process: the kernel of the latter still acknowledges TCP segments.
+
+Only the kernel's counters are compared, so a pause of this process proves nothing either.  In every unclear
+case the answer is "not silent", and the election timeout decides.  A proxy that acknowledges for the peer is
+such a case.  ``make bench NAME=steady-leader`` checks the constants against pauses, limits and losses.
+"""
+
+import asyncio
+import socket
+import struct
+import sys
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
+
+__all__ = ["acknowledges_nothing"]
+
+#: From ``tcp_info`` of Linux 4.6 and later: unacked, sacked, rtt, rttvar, segs_in, data_segs_out.
+_INFO: Final = struct.Struct("=24xII36xII64xI12xI")
+#: This many segments must really leave, including retransmissions.  Bytes that wait for a closed window or
+#: for a retransmission timeout don't count, so a lossy network delays the answer instead of falsifying it.
+_SEGMENTS: Final = 6
+#: Under load, unanswered segments have filled the congestion window before the first ping.  This many count
+#: for each connection; no more, because a single lost acknowledgement may cover them all.
+_EARLIER_SEGMENTS: Final = 2
+#: The pause after each ping.  A verdict needs several pings, so that one burst of loss is not enough.
+_PAUSE_S: Final = 0.02
+_MIN_PINGS: Final = 3
+_MAX_PINGS: Final = 50
+#: Linux delays an acknowledgement for this long.
+_DELAYED_ACK_S: Final = 0.04
+
+
+class _Counts(NamedTuple):
+    """The segments of all connections to one peer, and their longest plausible round trip."""
+
+    received: int
+    sent: int
+    unanswered: int
+    round_trip_s: float
+
+
+async def acknowledges_nothing(sockets: Sequence[socket.socket | None], ping: Callable[[], None]) -> bool:
+    """Return whether no segment arrives on any of the sockets, although ``ping`` keeps writing to them."""
+    try:
+        before = _read(sockets)
+        for pings in range(1, _MAX_PINGS + 1):
+            ping()
+            await asyncio.sleep(_PAUSE_S)
+            counts = _read(sockets)
+            if counts.received != before.received:
+                return False
+            if pings >= _MIN_PINGS and before.unanswered + counts.sent - before.sent >= _SEGMENTS:
+                await asyncio.sleep(_DELAYED_ACK_S + before.round_trip_s)
+                return _read(sockets).received == before.received
+    except (OSError, struct.error):  # closed, not TCP, or an old kernel
+        pass
+    return False
+
+
+def _read(sockets: Sequence[socket.socket | None]) -> _Counts:
+    received = sent = unanswered = round_trip_us = 0
+    for sock in sockets:
+        if sock is None or sys.platform != "linux":
+            raise ConnectionError("no TCP counters")
+        unacked, sacked, rtt_us, rttvar_us, segments_in, segments_out = _INFO.unpack(
+            sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
+        )
+        received += segments_in
+        sent += segments_out
+        unanswered += min(unacked - sacked, _EARLIER_SEGMENTS)
+        round_trip_us = max(round_trip_us, rtt_us + 2 * rttvar_us)
+    return _Counts(received, sent, unanswered, round_trip_us / 1e6)

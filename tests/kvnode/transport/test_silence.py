@@ -1,0 +1,90 @@
+"""A peer is silent only if its kernel acknowledges nothing."""
+
+import asyncio
+import ctypes
+import socket
+import struct
+import sys
+
+import pytest
+from kvnode.transport import listener, silence
+from kvnode.transport.silence import acknowledges_nothing
+from kvtest.waiting import until
+
+from .test_peers import Side, listen
+
+SO_ATTACH_FILTER = 26
+BPF_RETURN = 0x06
+
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="other systems have no TCP_INFO")
+
+
+def drop_packets(sock) -> None:
+    """Attach a filter that accepts no packet, so that TCP never sees them.  This needs no root."""
+    program = ctypes.create_string_buffer(struct.pack("HBBI", BPF_RETURN, 0, 0, 0))
+    sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", 1, ctypes.addressof(program)))
+
+
+@pytest.fixture
+async def linked():
+    """Return a member's peers, and the other member's end of their connections."""
+    (one, _), (two, url) = await listen(Side(1)), await listen(Side(2))
+    one.set_peer(2, [url])
+    await until(lambda: one._links[2]._control is not None)
+    ends = [connection.transport for connection in two._listener._inbound]
+    yield one, ends
+    for end in ends:
+        end.abort()
+    await one.close()
+    await two.close()
+
+
+@linux_only
+async def test_a_peer_that_reads_nothing_is_not_silent_until_its_packets_are_dropped(linked, monkeypatch):
+    peers, ends = linked
+    for end in ends:
+        end.pause_reading()
+    with monkeypatch.context() as patch:
+        patch.setattr(silence, "_DELAYED_ACK_S", 1.0)  # for a busy machine
+        assert not await peers.is_silent(2)
+    for end in ends:
+        drop_packets(end.get_extra_info("socket"))
+    await until(lambda: peers.is_silent(2))
+    assert not await peers.is_silent(3), "without a connection, nothing is known"
+
+
+@linux_only
+async def test_silence_proves_nothing_unless_segments_have_left(monkeypatch):
+    monkeypatch.setattr(silence, "_MAX_PINGS", 5)
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as client:
+        client.connect(server.getsockname())
+        assert not await acknowledges_nothing([client], lambda: None)
+
+
+async def test_a_socket_without_tcp_counters_is_not_silent():
+    one, other = socket.socketpair()
+    with one, other:
+        assert not await acknowledges_nothing([one], lambda: None)
+
+
+@linux_only
+async def test_a_connection_that_closes_during_the_probe_is_not_silent():
+    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    async with server:
+        _, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
+        assert not await acknowledges_nothing([writer.get_extra_info("socket")], writer.transport.abort)
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_a_peer_announces_that_it_knows_early_elections(is_old, monkeypatch):
+    if is_old:
+        monkeypatch.setattr(listener, "KNOWS_EARLY_ELECTIONS", b"")
+    (one, _), (two, url) = await listen(Side(1)), await listen(Side(2))
+    one.set_peer(2, [url])
+    assert not one.knows_early_elections(2)
+    await until(lambda: one.connected(2))
+    await two.close()
+    await until(lambda: not one.connected(2))
+    assert one.knows_early_elections(2) != is_old
+    await one.close()
