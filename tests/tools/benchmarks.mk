@@ -46,8 +46,12 @@ bench-sick: bench-tools ## fail if a fault hurts clients more than on etcd or an
 	  $(if $(ONLY),--only $(ONLY)) $(if $(FORMER),--former $(FORMER)) $(if $(SUBJECT),--subject $(SUBJECT)) \
 	  $(if $(PLANT),--plant-failover $(PLANT))
 
-bench-failover: bench-tools ## measure how long writes pause when the leader is killed, also between zones; ROUNDS=40; needs root
-	$(BIN)/python tests/tools/bench/failover.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS))
+bench-failover: bench-tools ## measure how long writes pause when the leader is killed or falls silent; ROUNDS=40, ONLY='killed silent silent-busy', FORMER='commits or checkouts'; needs root
+	$(BIN)/python tests/tools/bench/failover.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) \
+	  $(if $(ONLY),--only $(ONLY)) $(if $(FORMER),--former $(FORMER))
+
+bench-steady-leader: bench-tools ## fail if a pause, a CPU limit or packet loss deposes a leader; ONLY='bulk cpu-limit', CLUSTERS='three five tls'; needs root
+	$(BIN)/python tests/tools/bench/steady_leader.py $(if $(ONLY),--only $(ONLY)) $(if $(CLUSTERS),--clusters $(CLUSTERS))
 
 bench-power: $(VENV)/.installed ## measure the outage for clients in four languages when a node fails; needs the same as `make e2e`, plus Java and Node
 	$(BIN)/python -m kvtest.compat.foreign

@@ -52,7 +52,7 @@ async def acknowledges_nothing(sockets: Sequence[socket.socket | None], ping: Ca
             if pings >= _MIN_PINGS and before.unanswered + counts.sent - before.sent >= _SEGMENTS:
                 await asyncio.sleep(_DELAYED_ACK_S + before.round_trip_s)
                 return _read(sockets).received == before.received
-    except (OSError, struct.error):  # closed, not TCP, or an old kernel
+    except (OSError, ValueError, struct.error):  # not TCP, closed, or an old kernel
         pass
     return False
 

@@ -12,10 +12,19 @@ from pathlib import Path
 from kvtest.certificates import TestAuthority
 from kvtest.chaos.network import Network
 from kvtest.processes import MemberFiles, MemberProcess
+from kvtest.released.checkouts import released_kvnode
 from kvtools.local.members import Members
 from kvtools.local.ports import LOOPBACK
 
-__all__ = ["PROGRAMS", "SERVERS", "Cluster", "MemberEndedError", "command_of", "running_cluster"]
+__all__ = [
+    "PROGRAMS",
+    "SERVERS",
+    "Cluster",
+    "MemberEndedError",
+    "command_for",
+    "command_of",
+    "running_cluster",
+]
 
 PROGRAMS = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube")) / "bin"
 _FLAGS = "--log-level error --quota-backend-bytes 68719476736"
@@ -29,6 +38,13 @@ def command_of(checkout: Path) -> str:
         raise SystemExit(f"{python} doesn't exist: run `make compiled` in {checkout}")
     # -E ignores PYTHONPATH, which may name this checkout.
     return f"{shlex.quote(str(python))} -E -m kvnode {_FLAGS}"
+
+
+def command_for(server: str, directory: Path) -> list[str]:
+    """Return the command of one of ``SERVERS``, a checkout, or a commit (unpacked in ``directory``)."""
+    if server in SERVERS or Path(server).is_dir():
+        return [*shlex.split(SERVERS.get(server) or command_of(Path(server))), "--log-level=info"]
+    return list(released_kvnode(server, directory))
 
 
 class MemberEndedError(Exception):
@@ -134,16 +150,16 @@ def running_cluster(
     ``last_command``, the last member is another program.
     """
     directory.mkdir(parents=True, exist_ok=True)
-    tls = TestAuthority(directory / "tls").issue("bench") if is_tls else None
+    hosts = [f"{directory.name}{index}" for index in range(count)]
+    addresses = [LOOPBACK if network is None else network.add(host) for host in hosts]
+    names = ["localhost", *dict.fromkeys([LOOPBACK, *addresses])]
+    tls = TestAuthority(directory / "tls").issue("bench", hosts=names) if is_tls else None
     commands = [command] * (count - 1) + [last_command or command]
 
     def make(index: int) -> MemberProcess:
         words = shlex.split(f"{commands[index]} {flags}")
-        if network is None:
-            return _member(index, directory, words, tls)
-        host = f"{directory.name}{index}"
-        address = network.add(host)
-        return _member(index, directory, [*network.inside(host), *words], tls, address)
+        inside = [] if network is None else network.inside(hosts[index])
+        return _member(index, directory, [*inside, *words], tls, addresses[index])
 
     with contextlib.closing(Members(map(make, range(count)))) as members:
         for member in members:

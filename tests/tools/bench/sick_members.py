@@ -9,7 +9,6 @@ count and log in build/bench/days. It needs root, iptables and Go.
 import argparse
 import json
 import os
-import shlex
 import shutil
 import statistics
 import sys
@@ -25,9 +24,9 @@ from kvtest.chaos.network import Network, missing_tools, start_inside
 from kvtest.days.days import CALLS, DAYS, live, with_slow_failover
 from kvtest.days.site import Site, build_clients
 from kvtest.days.verdict import findings
-from kvtest.released.checkouts import RELEASES, released_kvnode
+from kvtest.released.checkouts import RELEASES
 from kvtest.waiting import DEADLINE_S
-from servers import SERVERS, command_of
+from servers import command_for
 from vs_etcd import say
 
 OUT = Path(__file__).absolute().parents[3] / "build" / "bench" / "days"
@@ -42,12 +41,6 @@ COLUMNS = {
     "late": "late writes",
     "recovery_s": "seconds to recover",
 }
-
-
-def command(server, directory):
-    if server in SERVERS or Path(server).is_dir():
-        return [*shlex.split(SERVERS.get(server) or command_of(Path(server))), "--log-level=info"]
-    return list(released_kvnode(server, directory))
 
 
 def run_inside(name, directory, commands, failover_s):
@@ -97,7 +90,7 @@ def medians(name):
 def rows(name):
     for server, clients in medians(name).items():
         own = clients.values()
-        columns = [[sum(each[kind] for kind in (*CALLS, "bulk")) for each in own]]
+        columns = [[sum(each[kind] for kind in (*CALLS, "bulk", "strict")) for each in own]]
         columns += [[each[count] for each in own] for count in COLUMNS]
         puts = "{put:.0f}, until {until_s:.0f} s".format(**clients["all"])
         cells = [" / ".join(f"{value:.0f}" for value in column) for column in columns]
@@ -133,7 +126,7 @@ def main():
         servers = {SUBJECT: given.subject, "etcd": "etcd"} | {
             Path(each).name: each for each in given.former if each != given.subject
         }
-        commands = {name: command(server, Path(folder)) for name, server in servers.items()}
+        commands = {name: command_for(server, Path(folder)) for name, server in servers.items()}
         run_rounds(given.only, range(given.rounds), commands, given)
         doubtful = [name for name in given.only if findings(name, medians(name), SUBJECT)]
         run_rounds(doubtful, range(given.rounds, 3), commands, given)

@@ -15,6 +15,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -124,6 +125,16 @@ class Network:
                 *(chance if probability < 1 else ()),
                 *only.split(),
             )
+
+    def interrupt(self, senders_of: Mapping[str, Sequence[str]], seconds: float) -> None:
+        """Drop the packets to each host from its senders, on all hosts at the same time, and then stop."""
+        scripts = []
+        for receiver, senders in senders_of.items():
+            rule = f"INPUT -s {','.join(self._hosts[sender] for sender in senders)} -j DROP"
+            script = f"iptables -w -A {rule}; sleep {seconds}; iptables -w -D {rule}"
+            scripts.append([*self.inside(receiver), "sh", "-ec", script])
+        with ThreadPoolExecutor(len(scripts)) as pool:
+            list(pool.map(lambda script: _run(*script), scripts))
 
     def add_service(self, port: int) -> str:
         """Return an address whose connections go to a random one of the present hosts, as kube-proxy's do."""

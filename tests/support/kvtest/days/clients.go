@@ -21,7 +21,7 @@ import (
 var (
 	endpoints = flag.String("endpoints", "", "")
 	prefix    = flag.String("prefix", "", "of the keys that it writes")
-	work      = flag.String("work", "", "some of put, get, stale, lock, hold, wait and bulk")
+	work      = flag.String("work", "", "some of put, get, stale, lock, hold, wait, strict and bulk")
 	rate      = flag.Int("rate", 3, "calls of each kind in a second")
 	workers   = flag.Int("workers", 30, "puts that bulk keeps under way")
 	total     = flag.Int64("total", 1<<40, "puts after which bulk ends")
@@ -113,6 +113,19 @@ func wait(member string) {
 	report("wait", key, begun, err == nil)
 }
 
+// Puts, gets and watches through one member, and asks it to refuse each while it has no leader.
+func strict(member string) {
+	client := connect(member)
+	for _, do := range []func(context.Context, string) error{put(client, 100), get(client)} {
+		go repeat("strict", 5*time.Second, func(limit context.Context, key string) error {
+			return do(v3.WithRequireLeader(limit), key)
+		})
+	}
+	for range client.Watch(v3.WithRequireLeader(context.Background()), "quiet") {
+	}
+	report("watch", member, time.Now(), false)
+}
+
 func main() {
 	flag.Parse()
 	all := strings.Split(*endpoints, ",")
@@ -135,6 +148,10 @@ func main() {
 		case "wait":
 			for _, member := range all {
 				running.Go(func() { wait(member) })
+			}
+		case "strict":
+			for _, member := range all {
+				running.Go(func() { strict(member) })
 			}
 		case "bulk":
 			do := put(connect(all...), 100_000)

@@ -21,6 +21,8 @@ TIMEOUT_S = 5
 RECOVERY_S = 15
 #: A watch sees a write a little after it has landed.
 WATCH_DELAY_S = 0.25
+#: All are shorter than an election timeout.
+SHORT_OUTAGES_S = (0.3, 0.4, 0.5, 0.6, 0.8)
 TO_PEER_PORT, LARGE = "-p tcp --dport 2380", "-m length --length 1401:65535"
 
 
@@ -72,6 +74,21 @@ def _lose_quorum(site):
     site.members[0].kill()
 
 
+def _short_outages(site):
+    # An election takes milliseconds, so only frequent calls meet it.
+    site.client("strict", range(3), work="strict", rate=10)
+    wait_until(lambda: site.records("strict"), "the client works")
+    for seconds in SHORT_OUTAGES_S:
+        for choose in (
+            lambda leader: [leader],
+            lambda leader: [next(each for each in site.members if each is not leader)],
+            lambda _: site.members,
+        ):
+            time.sleep(2)
+            site.interrupt(choose(site.leader()), seconds)
+    time.sleep(TIMEOUT_S)
+
+
 DAYS = {
     "cut": Day("the leader and a follower can't reach each other", _dropping("01 10")),
     "closed": Day("a follower's peer port is closed", _dropping("01 21", TO_PEER_PORT)),
@@ -91,6 +108,12 @@ DAYS = {
     ),
     "killed": Day("the leader is killed", lambda site: site.members[0].kill(), 8, repair_saves_calls=False),
     "vanished": Day("the leader's host vanishes", _vanish, 15),
+    "short": Day(
+        "the leader, a follower or all are cut off for 0.3 to 0.8 s",
+        _short_outages,
+        50,
+        repair_saves_calls=False,
+    ),
     "no-quorum": Day("two members are down for 7 s", _lose_quorum, 7),
 }
 
@@ -145,7 +168,7 @@ def live(day, site, together):
     while time.time() < repaired_s + RECOVERY_S and not have_all_worked(repaired_s):
         time.sleep(1)
     records = {name: site.records(name) for name in CLIENTS}
-    records["one"] += site.records("bulk")
+    records["one"] += site.records("bulk") + site.records("strict")
     for name, losses in waiters.release(site, CLIENTS, TIMEOUT_S).items():
         # The waiters take longer on some servers, so other calls from that time don't count.
         others = [each for each in records[name] if each.kind != "wait"]
@@ -177,7 +200,7 @@ def count(records, hurt_s, repaired_s, *, repair_saves_calls=False):
         kinds = Counter(each.kind for each in counted)
         puts_s = [each.begun_s for each in counted if each.kind == "put"]
         counts[client] = {
-            **{kind: kinds[kind] for kind in (*CALLS, "bulk", "lease", "watch", "wait", "orphan")},
+            **{kind: kinds[kind] for kind in (*CALLS, "bulk", "strict", "lease", "watch", "wait", "orphan")},
             "late": sum(seen_s.get(each.key, 0) > each.ended_s + WATCH_DELAY_S for each in failed),
             "recovery_s": round(recovery_s, 1),
             "until_s": round(max([hurt_s, *puts_s]) - hurt_s, 1),

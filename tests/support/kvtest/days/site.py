@@ -112,8 +112,24 @@ class Site(ExitStack):
             sender, receiver = (self.members[int(position)].name for position in link)
             self._network.drop(receiver, [sender], only=packets)
 
+    def interrupt(self, lost, seconds):
+        """Cut these members off from all others for a moment. Their clients still reach them."""
+        senders_of = {
+            receiver.name: [
+                each.name for each in self.members if each is not receiver and {each, receiver} & {*lost}
+            ]
+            for receiver in self.members
+        }
+        self._network.interrupt(senders_of, seconds)
+
+    def leader(self):
+        return wait_until(lambda: next((each for each in self.members if each.leads()), None), "a leader")
+
     def unplug(self, position):
         self._network.plug(self.members[position].name, is_in=False)
+
+    def plug(self, position):
+        self._network.plug(self.members[position].name, is_in=True)
 
     def narrow(self, position, *, inbound):
         self._network.narrow(self.members[position].name, "8mbit", inbound=inbound)
@@ -124,6 +140,6 @@ class Site(ExitStack):
     def repair(self):
         for position, member in enumerate(self.members):
             self._network.heal(member.name)
-            self._network.plug(member.name, is_in=True)
+            self.plug(position)
             self.slow_syncs(position, 0)
         self.start()

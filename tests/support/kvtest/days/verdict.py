@@ -13,6 +13,7 @@ MARGINS = {
     **dict.fromkeys(CALLS, 4),
     "calls": 8,
     "bulk": 0,
+    "strict": 0,
     "lease": 0,
     "watch": 0,
     "wait": 0,
