@@ -106,6 +106,13 @@ async def test_a_learner_reads_its_own_state_and_nothing_else(served: ServedMemb
         assert await served.client.refused(method, b"") == refusal
 
 
+async def test_a_client_that_asks_for_a_leader_is_served_in_an_early_election(served: ServedMember) -> None:
+    served.member._raft.begin_grace()
+    served.member.set_leader(0)
+    request = pb.RangeRequest(key=b"a", serializable=True)
+    assert (await served.client.kv("KV/Range", request, (("hasleader", "true"),))).header.revision
+
+
 async def test_a_client_that_asks_for_a_leader_is_refused_when_none_is_known(served: ServedMember) -> None:
     served.member.set_leader(0)
     needs_leader = (("hasleader", "true"),)

@@ -392,6 +392,17 @@ async def test_a_stopping_member_ends_streams_so_that_clients_go_elsewhere(serve
     assert await served.watch().ended() == (grpc.StatusCode.UNAVAILABLE, "etcdserver: server stopped")
 
 
+async def test_an_early_election_ends_no_stream_sooner() -> None:
+    config = local_config(heartbeat_interval_ms=1, election_timeout_ms=5)
+    async with serve(LocalMember(config)) as served:
+        stream = served.watch((("hasleader", "true"),))
+        await stream.create(b"a")
+        served.member._raft.grace_ticks = 1_000_000
+        served.member.set_leader(0)
+        await asyncio.sleep(0.05)  # without the grace, the stream's timer would fire before this one
+        assert await stream.is_silent()
+
+
 async def test_streams_that_need_a_leader_end_some_elections_after_it_is_lost() -> None:
     config = local_config(heartbeat_interval_ms=1, election_timeout_ms=10)
     async with serve(LocalMember(config)) as served:

@@ -98,6 +98,13 @@ async def test_health_is_one_json_object(site: Site) -> None:
     assert (answer.status, answer.body) == (200, '{"health":"true","reason":""}')
 
 
+async def test_probes_wait_for_an_early_election(site: Site) -> None:
+    site.member._raft.begin_grace()
+    site.member.set_leader(0)
+    for path in ("/health", "/readyz/linearizable_read"):
+        assert (await site.get(path)).status == 200
+
+
 async def test_health_needs_a_leader_and_a_read_unless_serializable(site: Site) -> None:
     site.member.set_leader(0)
     assert (await site.get("/health"))[0::2] == (503, '{"health":"false","reason":"RAFT NO LEADER"}\n')

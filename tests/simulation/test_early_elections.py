@@ -1,0 +1,71 @@
+"""What a whole member does about a silent leader. Time is simulated."""
+
+from dataclasses import replace
+
+import pytest
+from kvnode.apply.commands import CommandKind
+from kvnode.pb import rpc_pb2 as pb
+from kvnode.server.core import leader_probe
+from kvtest.sim.network import url_of
+
+from .test_stepping_aside import QUIET, Story, story
+
+
+@story
+def test_a_silent_leader_is_replaced_early_but_its_leases_end_no_earlier(world, leader, one, other):
+    world.propose(CommandKind.LEASE_GRANT, pb.LeaseGrantRequest(ID=7, TTL=3))
+    world.advance(0.1)
+    world.cut((leader, one), (leader, other))
+    put = world.put(one, b"k")
+    world.advance(0.6)
+    assert put.results
+    world.advance(4.4)  # to an election timeout, the usual extension and the TTL after the cut
+    assert 7 in world.member(one).applier.lessor
+    world.advance(2)
+    assert 7 not in world.member(one).applier.lessor
+
+
+@pytest.mark.parametrize("reason", ["an older voter", "a long timeout"])
+def test_members_wait_for_the_election_timeout(reason, monkeypatch):
+    def script(world, leader, one, other):
+        world.cut((leader, one), (leader, other))
+        put = world.put(one, b"k")
+        world.advance(0.85)
+        assert {world.member(each).consensus.node.leader_id for each in (one, other)} == {leader}
+        world.advance(4)
+        assert put.results
+
+    if reason == "a long timeout":
+        monkeypatch.setattr(leader_probe, "MAX_PROBING_TIMEOUT_MS", 999)
+    Story(script, replace(QUIET, elects_early=reason != "an older voter")).run()
+
+
+@story
+def test_a_membership_change_lives_through_a_short_outage_of_its_leader(world, leader, one, other):
+    world.cut((leader, one), (leader, other))
+    world.member(leader).reconfiguration._check_quorum = lambda _: None  # real connections outlast the outage
+    change = world.start(leader, lambda member: member.reconfiguration.add([url_of(4)], True))
+    world.advance(0.7)
+    world.cut()
+    world.advance(1)
+    assert world.leader().member_id != leader
+    assert change.result()
+    assert len(world.leader().applier.membership.learners) == 1
+
+
+@story
+def test_a_leader_that_returns_in_an_early_election_is_no_new_leader(world, leader, one, other):
+    """Otherwise the alert KVClusterLeaderChanges could count each outage twice."""
+
+    def followers():
+        members = map(world.member, (one, other))
+        return [(each.consensus.node.leader_id, each.stats.leader_changes) for each in members]
+
+    before = followers()
+    world.cut((leader, one), (leader, other))
+    while followers() == before:
+        world.advance(0.0002)
+    world.cut((one, other))
+    world.advance(1)
+    assert world.counts["leader given up"]
+    assert followers() == before
