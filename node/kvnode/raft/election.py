@@ -282,6 +282,8 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> None:
         state.events.append(VoteCast(state.term, request.from_id))
     elif (state.grace_ticks or not state.config.pre_vote) and state.vote == state.leader_id == NO_MEMBER:
         campaign_soon(state)  # the candidate's log is shorter, and its term has restarted the timeout
+        if state.awaits_early_vote(request.term) and majority(len(state.tracker.conf_state.voters)) == 2:
+            campaign(state)  # the only other voter is the former leader, which refuses too
     # The vote must be durable before it is sent, or this member could vote twice in one term after a crash
     # (Raft thesis 3.8).
     state.messages_after_persist.append(

@@ -260,6 +260,10 @@ class RaftState:
             and self.election_elapsed_ticks < self.config.election_timeout_ticks
         )
 
+    def awaits_early_vote(self, term: Term) -> bool:
+        """Return whether this member has just given up the leader of the term before ``term``."""
+        return self.grace_ticks > 0 and term == self.given_up_term + 1
+
     def committed_in_term(self) -> bool:
         """Return whether an entry of this term is committed, so that the leader knows the commit index."""
         return self.log.commit_index >= self.term_start_index

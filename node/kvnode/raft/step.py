@@ -93,7 +93,7 @@ def _is_disruptive(state: RaftState, request: RequestVote) -> bool:
     4.2.3).  A member that has just given up its leader votes even if that leader is back.  The candidate's
     term deposes the leader anyway, and without the vote the cluster would have none for a whole timeout.
     """
-    if state.grace_ticks and not request.is_pre_vote and request.term == state.given_up_term + 1:
+    if not request.is_pre_vote and state.awaits_early_vote(request.term):
         return False
     return not request.is_transfer and state.has_live_leader()
 

@@ -84,7 +84,7 @@ def test_a_member_that_should_not_lead_only_confirms_the_doubt(order, reason):
 
 
 @pytest.mark.parametrize("has_new_entry", [False, True])
-def test_a_leader_that_returns_between_pre_vote_and_vote_costs_no_timeout_and_no_call(has_new_entry):
+def test_a_leader_that_returns_between_pre_vote_and_vote_costs_no_tick_and_no_call(has_new_entry):
     world = silent_leader()
     for number in (2, 3):
         world[number].report_silent(A)
@@ -99,10 +99,12 @@ def test_a_leader_that_returns_between_pre_vote_and_vote_costs_no_timeout_and_no
     world.turn(1)
     world.deliver_all()
     assert world[3].leader_id == A
-    for _ in range(7):
-        world.run(1)
+    for _ in range(20):
+        for number in (1, 2, 3):
+            world.turn(number)
+        world.deliver_all()
         assert not any(world[number].is_leaderless for number in (1, 2, 3))
-    assert world[world.leader()].term > 2
+    assert (world.leader(), world[1].term) == ((3, 4) if has_new_entry else (2, 3))
 
 
 def test_a_minority_that_gives_up_its_leader_refuses_clients_when_its_timeout_would_have_ended():

@@ -219,8 +219,8 @@ MUTANTS = (
         "early-candidate-ignored",
         "ignores the candidate of an early election if the leader is back",
         "kvnode.raft.step:_is_disruptive",
-        "if state.grace_ticks and",
-        "if False and",
+        "state.awaits_early_vote(request.term)",
+        "False",
         "short-outages",
     ),
     Mutant(
