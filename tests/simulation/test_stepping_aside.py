@@ -208,10 +208,10 @@ def test_only_the_writes_whose_clients_still_wait_are_sent_after_an_election(wor
     world.network.sever({(leader, first), (leader, second)})
     world.disks[leader].stalled_until_s = world.now_s + 20
     lost = [world.put(first, key) for key in (b"given up", b"awaited")]
-    world.advance(0.2)
+    world.advance(0.05)
     world.cut((leader, first), (leader, second))
     queued = [world.put(first, key) for key in (b"given up", b"awaited")]
-    world.advance(0.2)
+    world.advance(0.05)
     lost[0].is_cancelled = queued[0].is_cancelled = True
     world.advance(5)
     assert [as_message(*calls[1].results).header.revision for calls in (lost, queued)] in ([2, 3], [3, 2])
