@@ -20,15 +20,22 @@ def test_a_restore_in_place(backup_uses, backup):
 
 @pytest.mark.nightly
 @pytest.mark.timeout(1150)
-def test_each_use_of_the_backups(backup_uses, backup, workload):
+def test_each_use_of_the_backups(backup_uses, backup):
     backup_uses.run_all(backup)
 
-    expected = {"/first", "/before-loss"}
-    denied, archive = Cluster(kubernetes=workload, name="denied"), {"folder": f"{workload.namespace}/late"}
-    restore = {"archive": backup["target"] | archive}
-    denied.create(replicas=1, bootstrap={"restore": restore})
-    eventually("it is denied", lambda: denied.condition("Ready").get("reason") == "RestoreFailed", 180)
-    assert "kubectl delete pod denied-0" in denied.condition("Ready")["message"]
-    denied.create(replicas=1, bootstrap={"restore": restore | {"serviceAccountName": ACCOUNT}})
-    denied.wait_settled(1, 180)
-    assert expected <= set(backup_uses.keys("denied"))
+
+@pytest.mark.nightly
+@pytest.mark.timeout(420)
+def test_a_corrected_account_reaches_a_denied_restore(backup_uses, backup, workload):
+    with backup_uses.late_cluster(backup, replicas=1, late_s=3):
+        status = backup_uses.cluster.resource()["status"]
+        restore = {"archive": backup["target"] | {"folder": status["backup"]["folder"]}}
+        denied = Cluster(kubernetes=workload, name="denied")
+        denied.create(replicas=1, bootstrap={"restore": restore})
+        eventually("it is denied", lambda: denied.condition("Ready").get("reason") == "RestoreFailed", 180)
+        assert "kubectl delete pod denied-0" in denied.condition("Ready")["message"]
+
+        denied.create(replicas=1, bootstrap={"restore": restore | {"serviceAccountName": ACCOUNT}})
+        denied.wait_settled(1, 180)
+        assert backup_uses.keys("denied") == backup_uses.keys("late")
+    workload.kubectl("delete", "kvcluster", "denied", "--wait=false")
