@@ -9,6 +9,7 @@ import uuid
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, suppress
+from unittest.mock import ANY
 
 import pytest
 from kvclient._transport.connection import ConnectionOptions
@@ -272,7 +273,7 @@ async def test_locks_show_their_process_and_since_when_they_are_held(
     assert (begun_s - 1 <= holder.get("since_s", 0) <= time.time()) == has_times
 
     await client.compact(latest)
-    assert await named_queue() == [holder]
+    assert await named_queue() == [holder | {"left_s": ANY}]
     (holder,) = await named_queue(Store(client))
     assert (holder["held_since"], holder["is_earlier"], "since_s" in holder) == (latest, True, has_times)
     await second.release()
