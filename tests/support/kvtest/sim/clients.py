@@ -386,7 +386,9 @@ class SimClients:
         for client in self.watches:
             if not client.is_attached or client.process not in members:
                 client.attach(process)  # its member was removed
-        for _ in range(10_000):
+        # Here a step reads one change, and each watch may need its own pass over the history.
+        changes = sum(map(len, self._world.history.changes.values()))
+        for _ in range(10_000 + 4 * changes * len(self.watches)):
             for client in self.watches:
                 client.read(100)
                 if not client.is_attached:
