@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from kvoperator.clients.kube import KubeReader, ResourceType
+from kvoperator.clients.kube import KubeReader, Manifest, ResourceType
 from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.model.observed import LABEL_ZONE, Observed
 
@@ -40,8 +40,7 @@ class Zones:
 
     async def _read(self, node: str, kube: KubeReader, now_s: float) -> None:
         try:
-            async with asyncio.timeout(_TIMEOUT_S):
-                live = await kube.get(_NODES, "", node)
+            live = await _get(node, kube)
         except KubeRefusedError:
             live = None  # an operator that is limited to some namespaces may not read nodes
         except (KubeError, TimeoutError):
@@ -61,8 +60,7 @@ async def with_cordons(observed: Observed, kube: KubeReader) -> Observed:
 
 async def _is_cordoned(node: str, kube: KubeReader) -> bool:
     try:
-        async with asyncio.timeout(_TIMEOUT_S):
-            live = await kube.get(_NODES, "", node)
+        live = await _get(node, kube)
     except KubeRefusedError:
         return False  # or an operator that is limited to some namespaces would never restart a pod
     except (KubeError, TimeoutError):
@@ -74,8 +72,7 @@ async def is_node_ready(node: str, kube: KubeReader) -> bool | None:
     """Whether the node's kubelet reports; None if that is unknown."""
     live = None
     with suppress(KubeError, TimeoutError):
-        async with asyncio.timeout(_TIMEOUT_S):
-            live = await kube.get(_NODES, "", node)
+        live = await _get(node, kube)
     conditions = ((live or {}).get("status") or {}).get("conditions") or ()
     return next((one.get("status") == "True" for one in conditions if one.get("type") == "Ready"), None)
 
@@ -83,6 +80,10 @@ async def is_node_ready(node: str, kube: KubeReader) -> bool | None:
 async def is_node_deleted(node: str, kube: KubeReader) -> bool:
     """False also if that is unknown."""
     with suppress(KubeError, TimeoutError):
-        async with asyncio.timeout(_TIMEOUT_S):
-            return await kube.get(_NODES, "", node) is None
+        return await _get(node, kube) is None
     return False
+
+
+async def _get(node: str, kube: KubeReader) -> Manifest | None:
+    async with asyncio.timeout(_TIMEOUT_S):
+        return await kube.get(_NODES, "", node)
