@@ -345,16 +345,9 @@ def _interruption(context: Context, live: ObservedFollower, report: FollowReport
     if report.has_follower and not report.problem:
         return None
     failure = _pod_failure(context, live)
-    if (
-        find_reason(
-            ReasonCode.OTHER_SOURCE,
-            report.problem
-            + (
-                live.life.last_exit.last_line if live.life.last_exit and not live.life.is_running else failure
-            ),
-        )
-        is not None
-    ):
+    last_exit = None if live.life.is_running else live.life.last_exit
+    pod_error = last_exit.last_line if last_exit else failure
+    if find_reason(ReasonCode.OTHER_SOURCE, report.problem + pod_error) is not None:
         return _diagnose_other_source(context, report)
     return failed._replace(message=failure) if failure else _diagnose_without_follower(context, live, report)
 
