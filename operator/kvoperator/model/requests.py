@@ -87,9 +87,9 @@ def _parse(text: str) -> Answers:
 def set_by_command(metadata: Mapping[str, Any]) -> frozenset[str]:
     """The requests whose present value is known to come from a single command, and not from a manifest.
 
-    The API server records in ``managedFields`` who has set each field. Whoever applies a manifest also owns
-    its other fields. So an unknown program counts as a command only if it owns nothing but requests.
-    That also holds for one that patches a whole manifest and changes little, so it can't repeat a recovery.
+    ``managedFields`` shows which program set each field. A program that applies a manifest also owns the
+    manifest's other fields, so an unknown program counts as a command only if it owns nothing but requests.
+    One that patches in a whole manifest can look the same, so only kubectl's commands may repeat a recovery.
     """
     entries = [entry for entry in metadata.get("managedFields") or () if not entry.get("subresource")]
     with_manifest = {entry.get("manager") for entry in entries if _has_manifest(entry)}
