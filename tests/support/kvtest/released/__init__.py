@@ -3,4 +3,14 @@
 #: Both call themselves 0.1.0. They have no feature levels, no readers and no following.
 RELEASES_0_1 = ("d518baa", "a700486")
 #: The oldest first.
-RELEASES = (*RELEASES_0_1, "2184b70", "b4ff4e1e", "fceea2f9", "52eba8b2", "4b48c0ff", "72ed195a", "623c1e8b")
+RELEASES = (
+    *RELEASES_0_1,
+    "2184b70",
+    "b4ff4e1e",
+    "fceea2f9",
+    "52eba8b2",
+    "4b48c0ff",
+    "72ed195a",
+    "623c1e8b",
+    "7a40b041",
+)
