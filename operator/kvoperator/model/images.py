@@ -1,10 +1,12 @@
 """Choosing the members' image."""
 
+import re
+from collections.abc import Iterable
 from dataclasses import replace
 
 from kvoperator.model.spec import ImageSpec
 
-__all__ = ["node_image", "version_of", "with_image"]
+__all__ = ["node_image", "oldest_first", "version_of", "with_image"]
 
 
 def node_image(image: ImageSpec, default: str) -> str:
@@ -27,6 +29,11 @@ def version_of(image: str) -> str:
     """The image's tag, or its digest if it has no tag."""
     _, tag, digest = _parts(image)
     return tag or digest
+
+
+def oldest_first(versions: Iterable[str]) -> list[str]:
+    """Sort versions by their numbers, so that 0.9.0 comes before 0.10.0."""
+    return sorted(versions, key=lambda version: ([int(n) for n in re.findall("[0-9]+", version)], version))
 
 
 def with_image(spec: ImageSpec, image: str) -> ImageSpec:

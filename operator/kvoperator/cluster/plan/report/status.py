@@ -29,7 +29,7 @@ from kvoperator.model.conditions import (
     condition,
     merge_conditions,
 )
-from kvoperator.model.images import version_of
+from kvoperator.model.images import oldest_first, version_of
 from kvoperator.model.observed import Observed, hex_id
 from kvoperator.model.risk import UNKNOWN, unchecked
 from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, to_timestamp
@@ -120,8 +120,8 @@ def _advice(
 
 
 def _version(observed: Observed) -> str:
-    """The version of the members' pods; all versions while they differ."""
-    return ", ".join(sorted({version_of(pod.image) for pod in observed.pods if pod.image}))
+    """The version of the members' pods; all versions while they differ, the oldest first."""
+    return ", ".join(oldest_first({version_of(pod.image) for pod in observed.pods if pod.image}))
 
 
 def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterStatus:
