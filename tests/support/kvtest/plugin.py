@@ -47,13 +47,14 @@ class Running:
 
 
 class Plugin:
-    def __init__(self, folder: Path, kubeconfig: Path) -> None:
-        """Install the programs of pyproject.toml in ``folder``, where commands then run."""
+    def __init__(self, folder: Path, kubeconfig: Path, checkout: Path = ROOT) -> None:
+        """Install the programs of the checkout's pyproject.toml in ``folder``, where commands then run."""
         self.folder = folder
         programs = folder / "bin"
         programs.mkdir()
-        sources = [str(ROOT / "node"), str(ROOT / "operator")]
-        for name, entry in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"].items():
+        sources = [str(checkout / "node"), str(checkout / "operator")]
+        scripts = tomllib.loads((checkout / "pyproject.toml").read_text())["project"]["scripts"]
+        for name, entry in scripts.items():
             module, _, function = entry.partition(":")
             text = _LAUNCHER.format(python=sys.executable, sources=sources, module=module, function=function)
             (programs / name).write_text(text)

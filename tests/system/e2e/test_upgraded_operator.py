@@ -1,9 +1,13 @@
 """An upgrade of the last release's operator, with all features on, restarts no member."""
 
+from pathlib import Path
+
 import pytest
+from kvtest.documents import ROOT
 from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import eventually
+from kvtest.e2e.production import plugin_in
 from kvtest.e2e.release import Release
 from kvtest.e2e.restores import ask_for_restore, create_backed_up, value_in
 from kvtest.released.checkouts import RELEASES
@@ -93,3 +97,30 @@ def test_a_recovery_and_a_restore_go_on(release: Release, released: Release, buc
         for cluster in both:
             cluster.wait_settled(3, 400)
             assert value_in(cluster) == "first"
+
+
+@pytest.mark.timeout(2400)
+def test_each_plugin_works_with_the_other_operator(release: Release, released: Release, bucket, tmp_path):
+    def operate(name: str, checkout: Path) -> None:
+        (folder := tmp_path / name).mkdir()
+        kv = plugin_in(kubernetes, folder, checkout)
+        kv("put", name, "written", "-c", "mixed")
+        members = set(cluster.member_ids().values())
+        kv("replace", "mixed-1", "--yes")
+        cluster.wait_settled(3, 180)
+        assert len(members - set(cluster.member_ids().values())) == 1
+        pods = cluster.pod_uids()
+        kv("restart", "mixed")
+        cluster.wait_settled(3, 180)
+        assert not pods & cluster.pod_uids()
+        assert "mixed serves" in kv.run("status", "mixed").text
+        assert kv("get", name, "--print-value-only", "-c", "mixed") == "written\n"
+
+    with own_namespace(NAMESPACE, bucket) as kubernetes:
+        released.install(only_here := f"watchNamespaces={{{NAMESPACE}}}")
+        cluster = Cluster(kubernetes=kubernetes, name="mixed")
+        cluster.create(replicas=3, storage={"size": "1Gi"})
+        cluster.wait_settled(3, 300)
+        operate("present", ROOT)
+        release.upgrade(only_here)
+        operate("released", released.chart.parents[1])

@@ -40,12 +40,12 @@ def backup_target(cluster: Cluster) -> JsonObject:
     return cluster.resource()["spec"]["backup"]["target"]
 
 
-def plugin_in(kubernetes: Kubernetes, folder: Path) -> Plugin:
+def plugin_in(kubernetes: Kubernetes, folder: Path, checkout: Path = ROOT) -> Plugin:
     """`kubectl kv`, with this namespace as its default."""
     config = json.loads(kubernetes.kubectl("config", "view", "--minify", "--flatten", "-o", "json"))
     config["contexts"][0]["context"]["namespace"] = kubernetes.namespace
     (folder / "kubeconfig").write_text(json.dumps(config))
-    return Plugin(folder, folder / "kubeconfig")
+    return Plugin(folder, folder / "kubeconfig", checkout)
 
 
 def drill_commands() -> str:
