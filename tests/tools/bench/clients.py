@@ -1,6 +1,9 @@
 """The CPU time of Python clients, with all their threads. They take turns, each time in a new process.
 
 make bench NAME=clients
+
+An event costs our blocking client more, because it comes through an event loop in another thread, which
+reconnects the watch. The import's extra time is spread over some 80 small modules.
 """
 
 import asyncio

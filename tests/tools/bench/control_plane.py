@@ -8,7 +8,8 @@ new cluster of three members with mutual TLS. It prints the medians of all round
 control_plane.md. The exit status is 1 if a request to our members failed, or a watcher missed a change.
 
 Bytes and requests to the disk are those of the whole device, so nothing else should write to it. A process's
-own count is too high where the kernel caches files in large pages.
+own count is too high where the kernel caches files in large pages. With small objects, most of those bytes
+come from the log's short fsyncs: each writes its last page again, and zeros are written ahead for speed.
 
 It needs Go, and ``tests/tools/kube/kube build etcd37``. All traffic stays on 127.0.0.1.
 """

@@ -5,6 +5,9 @@ answers. Every 250 ms it opens a watch, and beside logins it logs in. The noisy 
 on the same host. Each row gets a new cluster. With three members, the quiet user talks to the leader, and
 the noisy one to a follower.
 
+A quiet call waits for the batches under way, about 16 ms of work. Smaller batches would cost a bulk load more
+of its rate.
+
 It prints the medians of all rounds, and writes them to a file. It needs the programs of
 ``tests/tools/kube/kube build``. All traffic stays on 127.0.0.1.
 """

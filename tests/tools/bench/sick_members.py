@@ -4,6 +4,18 @@ It fails where a client fares clearly worse here, unless docs/differences.md nam
 defect. The days and the margins are in kvtest/days. Every day gets new clusters, and all servers run at the
 same time. A day that fails with fewer than three rounds gets three. It prints the medians, and keeps every
 count and log in build/bench/days. It needs root, iptables and Go.
+
+One client has all endpoints, one has only the failing member, and one reaches that over loopback. Each
+second, a client sends each of its members a put of 2 kB and a linearizable read with timeouts of 5 s, a
+serializable read with 1 s, and a lock with 0.5 s (5 s in the bulk load). It also watches, holds a lock on a
+lease of 15 s, and waits in the Lock service behind a holder that lets go after the repair. It must recover
+within 15 s of the repair.
+
+Calls from 5 s before the repair until the recovery don't count, because the repair might still save them. If
+the leader is stopped or killed, all count. A *late write* lands after its client has given up. A lock is
+*orphaned* if its call has failed and the key is still there.
+
+``make bench NAME=sick ONLY=killed PLANT=5`` delays our failover by 5 s, and the comparison must then fail.
 """
 
 import argparse

@@ -4,6 +4,7 @@ objects   Objects get five random updates each, in transactions of 8, with lease
           previous mark. The last three updates count, when the store has stopped growing. Then comes a first
           list in pages. Bytes are those of the whole device, so nothing else should write to it.
 start     A store is filled, gets random updates of half as many keys at the highest rate, and is killed.
+          A start replays the records since the index was last saved, so its time depends on that moment.
 """
 
 import argparse

@@ -5,7 +5,13 @@
 The Go files in surroundings/ describe the scenarios. They need root, FUSE, TUN, loop devices, cgroup
 version 1 and 10 GiB of memory. Their traffic stays in a network namespace of their own.
 
-The table has the medians of all rounds, but the sums of what should never happen.
+The table has the medians of all rounds, but the sums of what should never happen. When you read it:
+
+- In `filled`, etcd gets the same objects with a larger quota, which its pages need.
+- `first-list` includes the rest of the last compaction. Freeing its space waits for the list.
+- In `cold`, a watched deletion updates the index, and writes a tombstone and an event, for each key. Reading
+  the events from disk in batches gains nothing in a whole member.
+- In `distance`, catching up includes almost a second for the start. TCP's window limits both servers alike.
 """
 
 import argparse

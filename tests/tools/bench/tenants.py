@@ -1,6 +1,7 @@
 """Measures what the tenants of one cluster cost the operator. The arguments are rising numbers of tenants.
 
-As in `clusters.py`, pods and their health are simulated. Three real members keep the users and quotas.
+As in `clusters.py`, pods and their health are simulated. Three real members keep the users and quotas,
+and are reached without TLS.
 """
 
 import asyncio

@@ -3,9 +3,11 @@
     python tests/tools/bench/twins.py [--checkout DIRECTORY] [--stages] [--pod-bytes N]
 
 The traffic is that of control_plane.py. Both followers get the same entries and an equal share of the clients
-at the same time, so a busy machine slows them alike. Without a checkout, the ratio shows the noise.
+at the same time, so a busy machine slows them alike. Without a checkout, the ratio shows the noise,
+which is about 0.05.
 
-With --stages, it also divides the time of the leader's main thread, which needs `perf`.
+With --stages, it also divides the time of the leader's main thread, which needs `perf`. No stage dominates.
+A member gains nothing from mimalloc, compiled classes for Raft's messages, or a Python newer than 3.11.
 """
 
 import argparse
