@@ -281,7 +281,7 @@ def test_random_requests_are_answered_like_etcd(etcd_and_kvnode: Sides, seed: in
 
 
 def may_differ(request: Request) -> bool:
-    """Return whether docs/reference/compatibility.md, or timing, lets the servers answer differently."""
+    """Return whether timing, or a difference that tests/README.md explains, allows other answers."""
     message = decoded(request)
     if isinstance(message, pb.AuthUserChangePasswordRequest) and message.hashedPassword:
         return True
