@@ -14,10 +14,9 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from kvclient.client import Client
+from kvclient.aio import Client, Watch
 from kvclient.errors import KvClientError
 from kvclient.txn import compare_version, op_put
-from kvclient.watch import Watcher
 from kvtest.terminal import in_terminal
 from kvtools.local import LocalCluster
 from rich.console import Console
@@ -98,13 +97,13 @@ async def lose_the_leader(cluster: LocalCluster, endpoints: str) -> None:
     # Both connect to the leader, so that they lose their connections.
     first = (await asyncio.to_thread(cluster.leader)).client_url
     ordered = sorted(cluster.endpoints, key=lambda endpoint: endpoint != first)
-    async with Client(ordered, timeout_s=10.0) as client, client.watch("count") as watcher:
+    async with Client(ordered, timeout_s=10.0) as client, client.watch_prefix("count") as watch:
         counter = Counter(client)
         stored = counter.stored
         seen: list[int] = []
         async with asyncio.TaskGroup() as tasks:
             writer = tasks.create_task(counter.write_until(stop))
-            reader = tasks.create_task(_collect(watcher, seen))
+            reader = tasks.create_task(_collect(watch, seen))
             await _until(lambda: len(stored) >= 50, "50 writes")
             leader = await asyncio.to_thread(cluster.leader)
             await asyncio.to_thread(leader.kill)
@@ -133,9 +132,9 @@ async def lose_the_leader(cluster: LocalCluster, endpoints: str) -> None:
     kvctl(endpoints, "status")
 
 
-async def _collect(watcher: Watcher, seen: list[int]) -> None:
-    async for batch in watcher:
-        seen.extend(int(event.kv.value) for event in batch.events)
+async def _collect(watch: Watch, seen: list[int]) -> None:
+    async for change in watch:
+        seen.append(int(change.record.value))
 
 
 async def _until(condition: Callable[[], bool], what: str) -> None:
