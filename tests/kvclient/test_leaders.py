@@ -270,6 +270,6 @@ async def test_a_job_stops_during_an_outage_and_comes_back(tmp_path, caplog):
             await until(lambda: events[-1:] == ["a starts"])
             cluster.stop()
             caplog.clear()
-            await until(lambda: events[-1] == "a ends" and "has failed, and starts again" in caplog.text)
+            await until(lambda: events[-1] == "a ends" and "failed, and will be retried" in caplog.text)
             await asyncio.to_thread(cluster.start)
             await until(lambda: events[-1] == "a starts")

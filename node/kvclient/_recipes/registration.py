@@ -151,7 +151,7 @@ class Registration:
             except Exception as error:
                 if not isinstance(error, KvClientError) and type(error) is not type(failure):
                     logger.error(
-                        "the registration %r has failed, and tries again: %s", as_text(self._key), str(error)
+                        "the registration %r failed, and will be retried: %s", as_text(self._key), str(error)
                     )
                 failure = without_frames(error)
             if isinstance(failure, LeaseNotFoundError):
@@ -200,7 +200,7 @@ class Registration:
 
     def _note_loss(self, reason: str) -> None:
         if self._lease_id:
-            text = "the registration %r was lost, and comes back as soon as it can: %s"
+            text = "the registration %r was lost, and will be restored as soon as possible: %s"
             logger.warning(text, as_text(self._key), reason)
         self._set_lease(0)
 

@@ -301,7 +301,7 @@ class Tracker:
 
     def _mark_stale(self) -> None:
         reason = self.error or f"no confirmation for {self._stale_after_s:g} s"
-        logger.warning("the view of %r is out of touch: %s", as_text(self._prefix), str(reason))
+        logger.warning("the view of %r is stale: %s", as_text(self._prefix), str(reason))
         self._publish(self.state._after((), self.state.revision, True))
 
     def _end(self) -> None:

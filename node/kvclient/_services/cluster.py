@@ -48,7 +48,7 @@ class ClusterCalls:
         return {problem.member_id: problem.text for problem in answer.problems}
 
     async def step_aside(self, endpoint: str, *, timeout_s: float | None = None) -> None:
-        """Tell a member that others serve.  If it can't, it sends its clients away for five seconds."""
+        """Tell a member that others serve.  If it can't, it disconnects its clients for five seconds."""
         await self._connections.unary(
             methods.STEP_ASIDE, serving_pb2.StepAsideRequest(), timeout_s=timeout_s, endpoint=endpoint
         )

@@ -140,7 +140,7 @@ class LeaderJob:
                 # An outage is logged once.  Anything else needs a person, so it is logged each time.
                 if not (has_warned and isinstance(error, KvClientError) and error.is_temporary):
                     logger.warning(
-                        "the campaign for %r has failed, and starts again: %s", self._name, str(error)
+                        "the campaign for %r failed, and will be retried: %s", self._name, str(error)
                     )
                 has_warned = True
             await asyncio.sleep(_PAUSE_S)

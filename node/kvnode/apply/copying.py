@@ -103,7 +103,7 @@ class Copying:
         """Copy the users at the start of a fill, so that the copied keys are never unprotected."""
         changes = self._decode_changes(data)
         if [change.kind for change in changes] != [Kind.USERS]:
-            raise MalformedCommandError("other changes than users during a fill")
+            raise MalformedCommandError("changes other than to users during the initial sync")
         self._replace_users(_decode_users(changes[0].data))
 
     def fill(self, data: bytes) -> Steps[None]:
@@ -127,7 +127,7 @@ class Copying:
         main = self._store.writer_revision + 1
         records = yield from self._checked_records(data)
         if any(record.main != main for record in records) or len(kept) % _KEPT_REVISION.size:
-            raise MalformedCommandError("a refill with other revisions than the next")
+            raise MalformedCommandError("a resync with revisions other than the next")
         mains, subs = array("Q"), array("Q")
         for kept_main, kept_sub in _KEPT_REVISION.iter_unpack(kept):
             mains.append(kept_main)
@@ -146,7 +146,7 @@ class Copying:
         if must_have_kept and len(store) - len(deleted_keys) != len(mains):
             raise DivergedError("its snapshot has old versions of keys that were changed or deleted since")
         if len(deleted_keys) >= _SYNTHETIC_SUB:
-            raise MalformedCommandError(f"a refill that deletes {len(deleted_keys)} keys")
+            raise MalformedCommandError(f"a resync that deletes {len(deleted_keys)} keys")
         yield from self._write_records(records)
         store.move_to(main, _SYNTHETIC_SUB)
         for key in deleted_keys:

@@ -67,7 +67,7 @@ class FillingError(ApplyError):
     """The data is incomplete."""
 
     code = StatusCode.UNAVAILABLE
-    text = "this cluster is not filled from its source yet; see `kvctl migrate status`"
+    text = "this cluster has not finished its initial sync; see `kvctl migrate status`"
 
 
 class FollowRefusedError(ApplyError):
@@ -310,7 +310,7 @@ class Following:
         if state.phase == FollowState.SWITCHED:
             return
         if not (attach.attempt and attach.follower and attach.source_id):
-            raise MalformedCommandError("a follower without its IDs")
+            raise MalformedCommandError("a replicator without its IDs")
         if request.attempt != state.attempt:
             raise _StaleStepError
         if state.phase == FollowState.NONE:
@@ -364,9 +364,11 @@ class Following:
 
     def _check_filled(self) -> None:
         if self._state.phase == FollowState.FILLING:
-            raise FollowRefusedError("this cluster is still being filled, so its data is incomplete")
+            raise FollowRefusedError("the initial sync is still running, so the cluster's data is incomplete")
         if self._state.is_unchecked:
-            raise FollowRefusedError("the fill was interrupted, and no follower has checked its result yet")
+            raise FollowRefusedError(
+                "the initial sync was interrupted, and no replicator has verified it yet"
+            )
 
     def _promote(self, request: FollowRequest, batch: WriteBatch) -> None:
         state = self._state

@@ -31,7 +31,7 @@ class StagedRefill:
 
     def append(self, data: bytes, batch: WriteBatch) -> None:
         if parse(FollowRequest, data).step not in FILL_STEPS:
-            raise MalformedCommandError("a staged step that is not part of a fill")
+            raise MalformedCommandError("a staged step that is not part of a resync")
         key = self._key(self._state.staged_steps)
         batch.put(key, data)
         self._unwritten[key] = data

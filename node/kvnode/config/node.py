@@ -214,7 +214,7 @@ class NodeConfig:
     pre_vote: bool = flag("true", "Start an election only if a majority would vote for this member.")
     step_aside: bool = flag(
         "true",
-        "Send clients away while this member can't serve and others do. Turn it off if clients on other "
+        "Disconnect clients while this member can't serve and others can. Turn it off if clients on other "
         "hosts know only this member.",
     )
     pace_messages: bool = flag(
@@ -234,7 +234,8 @@ class NodeConfig:
         at_least="-1",
     )
     wait_for_fill: bool = flag(
-        "false", "In a new cluster, refuse to read and write keys until `kvctl migrate` has filled it."
+        "false",
+        "In a new cluster, refuse to read and write keys until `kvctl migrate` ends its initial sync.",
     )
     corrupt_check_time_s: float = flag(
         "0s", "How often the leader compares the data of all members. 0 means never."

@@ -53,7 +53,7 @@ async def last_known_lookup(look_up: Callable[[str], list[str]], name: str) -> l
         if not isinstance(error, TimeoutError) and error.errno != socket.EAI_AGAIN:
             raise
         if last is None:
-            raise TimeoutError(f"no name server answers for {name}") from None
+            raise TimeoutError(f"the DNS lookup of {name} got no answer") from None
         return last
 
 

@@ -158,7 +158,7 @@ def split_seal_key(key: bytes) -> int:
         prefix, main, mark = _SEAL.unpack(key)
         if prefix == REVISION_PREFIX and mark == _SEAL_MARK:
             return int(main)
-    raise ValueError(f"not the key of a seal: {key.hex()}")
+    raise ValueError(f"not the key of a commit record: {key.hex()}")
 
 
 def stamp_key(main: int) -> bytes:

@@ -72,7 +72,7 @@ def read_seal(engine: ReadView) -> Seal:
         return Seal(FIRST_REVISION, 0, 0, FIRST_REVISION, 0)
     key, value = last
     if not is_seal_key(key) or len(value) != _SEAL.size:
-        raise StorageCorruptError("state database", f"its last record is not a seal: {key.hex()}")
+        raise StorageCorruptError("state database", f"the commit record is missing after {key.hex()}")
     return Seal(split_seal_key(key), *_SEAL.unpack(value))
 
 

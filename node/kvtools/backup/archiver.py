@@ -216,7 +216,7 @@ class Archiver:
             files = self._archive.generation(status.generation)
             with suppress(DamagedFileError):  # `problem_of` describes it
                 if tries_key and await in_thread(lambda: files.lacks_key(newest)):
-                    return "the newest snapshot may not open with each of the present keys"
+                    return "the newest snapshot may not decrypt with each of the present keys"
             return await in_thread(lambda: files.problem_of(newest, tries_key=tries_key))
 
         with suppress(StoreError):

@@ -46,8 +46,8 @@ def report_interruptions(reader: WindowReader, catalog: Catalog, window: Window)
     later = next((snapshot for snapshot in catalog.snapshots if snapshot > window.snapshot), None)
     if reader.interruptions.any_since(0) and is_unchecked(catalog, window, later):
         logger.warning(
-            "version 0.2.0 archived these changes across an interruption, so they may join two histories;"
-            " `kvctl backup verify` tells whether they are proven"
+            "version 0.2.0 archived these changes across an interruption, so they may mix two timelines;"
+            " `kvctl backup verify` tells whether they can be verified"
         )
 
 
@@ -108,7 +108,7 @@ def _users_since(archive: Archive, catalog: Catalog, revision: int) -> Iterator[
 def _unknown_users_error(point: Point, alternative: str, cause: str = "") -> BackupError:
     return BackupError(
         f"cannot restore {point}: its users are unknown{cause}, and the earlier ones may have access that was"
-        f" withdrawn. Restore {alternative}, or use --allow-earlier-users (in a KVCluster: allowEarlierUsers)"
+        f" revoked. Restore {alternative}, or use --allow-earlier-users (in a KVCluster: allowEarlierUsers)"
     )
 
 

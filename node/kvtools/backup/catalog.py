@@ -292,7 +292,7 @@ class Catalog:
             # users.  Segment numbers from version 0.2.0 are less exact.
             is_needed = after > revision or index > start or (after == revision and number > self.unclaimed)
             if boundary and number > boundary.segment:
-                problem = f"the cluster was not proven to continue revision {revision}"
+                problem = f"the cluster's timeline could not be verified after revision {revision}"
                 lacks_files = False
             elif number > highest_number + 1 and is_needed:
                 problem = f"{folder_of(self.segments.cluster_id)}/changes/{number - 1:012}-* is missing"

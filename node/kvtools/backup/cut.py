@@ -176,7 +176,9 @@ class WindowReader:
                         0,
                         zlib.crc32(change.data),
                     ):
-                        text = f"{archive.store.url(segment.name)} has another history than {snapshot.name}"
+                        text = (
+                            f"{archive.store.url(segment.name)} is from another timeline than {snapshot.name}"
+                        )
                         raise DamagedFileError(segment.name, text)
         except DamagedFileError:
             if not self._is_past_point:

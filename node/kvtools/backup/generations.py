@@ -88,7 +88,7 @@ async def join(
     if (mismatch := await find_mismatch(newest)) is None:
         return newest
     if mismatch.cause is Cause.UNPROVEN:
-        logger.warning("%s; backups go on from a new snapshot", mismatch.text)
+        logger.warning("%s; backups continue from a new snapshot", mismatch.text)
         return await add_note(newest, UnprovenBoundary(newest.last_snapshot_number, newest.last_number))
     # Try the earlier generations too.  Otherwise a cluster and its clone would each begin a generation with
     # every backup.
@@ -115,7 +115,9 @@ async def join(
     if has_clone:
         await add_note(newest, Resumed(new_catalog.generation, 0))
     logger.warning(
-        "%s; backups go on in generation %d, and the earlier ones stay", mismatch.text, new_catalog.generation
+        "%s; backups continue in generation %d, and the earlier ones stay",
+        mismatch.text,
+        new_catalog.generation,
     )
     # Check again, because another writer may have begun the same generation concurrently.
     return await join(client, archive, scratch)

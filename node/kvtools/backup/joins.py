@@ -127,4 +127,4 @@ def _check_window(
 
 
 def _mixed_histories_error(archive: Archive, evidence: str) -> BackupError:
-    return BackupError(f"{archive.store} joins two histories: {evidence}")
+    return BackupError(f"{archive.store} mixes two timelines: {evidence}")

@@ -144,10 +144,10 @@ def choose_history(request: Request, listing: Listing) -> History:
         matches = [history for history in candidates if history.catalog.has(point)]
         matches = matches or [history for history in candidates if _surrounds(history.catalog, point)]
     if not matches:
-        raise BackupError(f"cannot restore {point}: no history has it. There are: {_describe(candidates)}")
+        raise BackupError(f"cannot restore {point}: no timeline has it. There are: {_describe(candidates)}")
     if len(matches) > 1:
         raise BackupError(
-            f"{point} is ambiguous, because {listing.url} has several histories."
+            f"{point} is ambiguous, because {listing.url} has several timelines."
             f" {_HOW_TO_CHOOSE[request.purpose]}: {_describe(matches)}"
         )
     return matches[0]
@@ -158,7 +158,7 @@ def conflict(listing: Listing, newest: History, other: History) -> str:
     if other.catalog.last_revision > newest.catalog.last_revision:
         return "has a lower revision than an older one, so its cluster may have lost data"
     if other.catalog.cluster_id in listing.predecessors(newest.catalog.cluster_id):
-        return "took the place of a cluster that went on, so each may have writes that the other lacks"
+        return "replaced a cluster that kept running, so each may have writes that the other lacks"
     begun_ms = min((snapshot.time_ms for snapshot in newest.catalog.snapshots), default=newest.end_ms)
     kept_writing = other.end_ms > max(begun_ms, newest.end_ms - _IDLE_MS)
     is_earlier = other.folder == newest.folder and other.catalog.generation < newest.catalog.generation
@@ -167,7 +167,7 @@ def conflict(listing: Listing, newest: History, other: History) -> str:
         and not newest.has_outlasted(other)
     )
     if is_earlier and (kept_writing or was_resumed):
-        return "began while another one went on, so one of them may be a clone's"
+        return "began while another one was still active, so one of them may be a clone's"
     return ""
 
 
@@ -219,7 +219,9 @@ def _history_of_lost_cluster(request: Request, listing: Listing) -> History:
             )
     conflicts = filter(None, (conflict(listing, newest, other) for other in candidates[1:]))
     if problem := next(conflicts, "") if newest.catalog.snapshots else "has writes, but no snapshot":
-        raise BackupError(f"the newest history in {listing.url} {problem}. {advice}: {_describe(candidates)}")
+        raise BackupError(
+            f"the newest timeline in {listing.url} {problem}. {advice}: {_describe(candidates)}"
+        )
     return newest
 
 
@@ -252,7 +254,7 @@ def _warnings(point: Point, listing: Listing, history: History, time_ms: int) ->
     others = [other for other in generations if other.has_data or other is generations[0]]
     if len(others) > 1 and point.generation is None:
         yield (
-            f"the cluster has had several histories; taking {point} from generation"
+            f"the cluster has had several timelines; taking {point} from generation"
             f" {history.catalog.generation}. There are: {_describe(others)}"
         )
     if (synced_ms := history.catalog.synced_ms(time_ms)) < time_ms and point.revision is None:

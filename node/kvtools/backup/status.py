@@ -28,6 +28,9 @@ __all__ = ["FAILURES", "Settings", "Status"]
 
 logger = logging.getLogger(__name__)
 
+#: What the log calls a job, where that differs from its key in the status.
+_JOB_NAMES: Final = {"proof": "verification"}
+
 #: The errors after which a job is retried.
 FAILURES: Final = (BackupError, KvClientError, StoreError, OSError)
 
@@ -129,9 +132,9 @@ class Status:
 
     def note_failure(self, job: str, error: Exception) -> None:
         if job not in self.errors:
-            logger.warning("%s failed: %s", job, error)
+            logger.warning("%s failed: %s", _JOB_NAMES.get(job, job), error)
         self.errors[job] = str(error)
 
     def note_success(self, job: str) -> None:
         if self.errors.pop(job, None) is not None:
-            logger.info("%s works again", job)
+            logger.info("%s works again", _JOB_NAMES.get(job, job))

@@ -25,11 +25,11 @@ class Reason(StrEnum):
 
 
 _TEXTS: Final = {
-    Reason.UNCHECKED: "version 0.2.0 archived them, and no hash or snapshot covers them. They are of another"
-    " history only if the cluster was replaced between two of its polls",
-    Reason.INTERRUPTED: "version 0.2.0 archived them across an interruption. They are of another history if"
-    " the cluster was recreated or got older disks then",
-    Reason.OTHER_KEY: "the given keys don't open them, so only their checksums were compared",
+    Reason.UNCHECKED: "version 0.2.0 archived them, and no hash or snapshot covers them. They are from"
+    " another timeline only if the cluster was replaced between two of its polls",
+    Reason.INTERRUPTED: "version 0.2.0 archived them across an interruption. They are from another timeline"
+    " if the cluster was recreated or got older disks then",
+    Reason.OTHER_KEY: "the given keys don't decrypt them, so only their checksums were compared",
 }
 
 
@@ -39,7 +39,9 @@ class Unproven(NamedTuple):
     reason: Reason
 
     def __str__(self) -> str:
-        return f"Revisions {self.first_revision} to {self.last_revision} are unproven: {_TEXTS[self.reason]}"
+        return (
+            f"Revisions {self.first_revision} to {self.last_revision} are unverified: {_TEXTS[self.reason]}"
+        )
 
 
 def is_unchecked(catalog: Catalog, window: Window, later: Snapshot | None) -> bool:

@@ -33,7 +33,7 @@ Command = Callable[..., None]
 GENERATION = click.option(
     "--generation",
     type=click.IntRange(min=1),
-    help="Which history to use, if the cluster has had several.  `backup list` shows them.",
+    help="Which timeline to use, if the cluster has had several.  `backup list` shows them.",
 )
 SCRATCH = click.option(
     "--scratch-dir",

@@ -162,7 +162,7 @@ def list_(archive: "Archive") -> None:
     "--allow-unproven",
     expose_value=False,
     is_flag=True,
-    help="Has no effect: unproven revisions are named, but do not fail.",
+    help="Has no effect: unverified revisions are reported, but are not an error.",
 )
 @SCRATCH
 def verify_(archive: "Archive", generation: int | None, scratch_dir: Path | None) -> None:

@@ -38,7 +38,7 @@ class _LockCommand(KvctlCommand):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         words = [] if ctx.resilient_parsing else self._after_program(args)
         options = [word for word in takewhile("--".__ne__, words) if word.startswith("-") and word != "-"]
-        advice = "to pass it on, put a double dash before the command: lock NAME -- COMMAND"
+        advice = "to forward it, put a double dash before the command: lock NAME -- COMMAND"
         if asks_help := [word for word in options if word in ctx.help_option_names]:
             # The help would end kvctl with status 0, without running COMMAND.
             raise click.UsageError(f"{asks_help[0]} would go to kvctl, not to the command; {advice}", ctx)
@@ -85,7 +85,7 @@ def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
     """Acquire the lock NAME, and hold it while COMMAND runs or until you press Ctrl-C.
 
     COMMAND gets the lock's key and revision in the environment variables ETCD_LOCK_KEY and
-    ETCD_LOCK_REV.  kvctl passes SIGTERM on to COMMAND, and exits with its exit code, or with 128 plus
+    ETCD_LOCK_REV.  kvctl forwards SIGTERM to COMMAND, and exits with its exit code, or with 128 plus
     the number of the signal that ended it.  If COMMAND has options, put a double dash before it:
 
     \b

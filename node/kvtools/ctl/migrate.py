@@ -41,13 +41,13 @@ T = TypeVar("T")
 #: renewals.
 _MIN_WATCH_S = 3
 _PROBES_WARNING = (
-    "the switch stops the source with an alarm, which fails its health probes.  First turn off its liveness"
-    " probe, hooks that remove members, and automatic restores, or the way back can be lost"
+    "the switch fences the source with an alarm, which fails its health probes.  First turn off its liveness"
+    " probe, hooks that remove members, and automatic restores, or rollback may become impossible"
 )
 _ALARM_ONLY_WARNING = (
     "the source's alarm stops neither renewals of leases nor changes of users.  It is unknown whether"
-    " clients are left there, who would believe in locks that this cluster hands on.  Shut the source down,"
-    " or look for them with `kvctl migrate switch --watch-source 1m`"
+    " clients are left there.  They would still rely on locks that this cluster grants to others.  Shut the"
+    " source down, or look for them with `kvctl migrate switch --watch-source 1m`"
 )
 
 
@@ -61,9 +61,7 @@ def _follow(**params: Any) -> None:
     warn_of_lone_password(params["from_user"], params["from_password"], "--from-")
     if context.invoked_subcommand is not None:
         follower_options = "pass_on", "max_pause", "scratch_dir", "replace_copy_at", "old_password"
-        warn_of_options(
-            follower_options, f"is for the kvctl that follows, not for {context.invoked_subcommand}"
-        )
+        warn_of_options(follower_options, f"is for the replicator, not for {context.invoked_subcommand}")
         return
     warn_of_lone_password(session().user, session().password)
     if not params["from"]:
@@ -158,7 +156,7 @@ migrate = LazyGroup(
         click.Option(
             ["--pass-on/--no-pass-on"],
             default=True,
-            help="Pass clients' writes on to the source, and keep linearizable reads as fresh as the"
+            help="Forward clients' writes to the source, and keep linearizable reads as fresh as the"
             " source's.  [default: yes]",
         ),
         click.Option(
@@ -178,15 +176,16 @@ migrate = LazyGroup(
             type=click.IntRange(1, 2**63 - 1),
             metavar="REVISION",
             envvar="KVCTL_REPLACE_COPY_AT",
-            help="If the cluster's copy is at this revision, replace it although the source is not proven to"
-            " be the same.  Keys that the source lacks are lost.",
+            help="If the cluster's copy is at this revision, replace it although the source can't be"
+            " verified to be the same.  Keys that the source lacks are lost.",
         ),
         *global_options(has_environment=False),
     ],
     help="Follow a running etcd or kvcluster, and take over from it.\n\n"
-    "With --from, kvctl fills the new cluster at --endpoints from that source, and applies the source's"
-    " changes at the same revisions.  It runs until the switch.  The options that begin with --from can also"
-    " be set in the environment, as KVCTL_FROM, KVCTL_FROM_PASSWORD and so on.",
+    "With --from, kvctl runs the replicator.  It copies that source into the new cluster at --endpoints (the"
+    " initial sync), and then applies the source's changes at the same revisions.  It runs until the switch."
+    "  The options that begin with --from can also be set in the environment,"
+    " as KVCTL_FROM, KVCTL_FROM_PASSWORD and so on.",
 )
 
 
@@ -213,18 +212,18 @@ def status() -> None:
 def _print_following(response: FollowStatusResponse) -> None:
     state = response.state
     revision = response.header.revision
-    doing = "Following" if state.phase == FollowState.FOLLOWING else "Being filled from"
+    doing = "Following" if state.phase == FollowState.FOLLOWING else "Initial sync from"
     write_line(f"{doing} {state.source} at revision {revision}")
     revisions = ("at least " if response.problem else "") + str(response.source_revision - revision)
     seconds = ("" if control.is_lag_known(response) else "at least ") + f"{response.lag_s:.1f}"
     write_line(f"Lag: {revisions} revisions, {seconds} s")
     if state.fence_id:
         write_line(
-            "Writes: the source may be stopped, so nobody takes writes until a follower finishes or undoes"
-            " the switch"
+            "Writes: the source may be fenced, so neither cluster takes writes until a replicator finishes or"
+            " reverts the switch"
         )
     elif state.phase == FollowState.FOLLOWING:
-        forwarding = "fail until the problem is solved" if response.problem else "passed on to the source"
+        forwarding = "fail until the problem is solved" if response.problem else "forwarded to the source"
         forwards_writes = state.passes_on and not response.is_auth_enabled
         write_line("Writes: " + (forwarding if forwards_writes else "wait for the switch"))
     if state.switch_id:
@@ -249,7 +248,7 @@ def _warn_of_probes(response: FollowStatusResponse) -> None:
     "--force",
     is_flag=True,
     help="Take over at once from a source that is gone.  What hasn't arrived is lost, and the source is not"
-    " stopped.",
+    " fenced.",
 )
 @click.option("--skip-hash-check", is_flag=True, help="Don't compare HashKV of both sides.")
 @click.option("--timeout", type=DURATION, default="5m", show_default=True, help="Give up after this time.")
@@ -331,8 +330,8 @@ async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *
         raise FollowError(f"{refusal}  Another move needs a new cluster ({error})") from None
     except (KvClientError, click.UsageError) as error:
         raise FollowError(
-            f"{refusal}  It is unknown whether the source is still stopped ({error}).  If it runs, give the"
-            " follower's --from options before `switch`"
+            f"{refusal}  It is unknown whether the source is still fenced ({error}).  If it runs, give the"
+            " replicator's --from options before `switch`"
         ) from None
     _print_switched(state)
     return users_changed
@@ -361,7 +360,7 @@ def _print_forced(before: FollowStatusResponse, state: FollowState) -> None:
     age = f"It has all that the source had {before.lag_s:.1f} s ago."
     if not control.is_lag_known(before):
         age = f"The age of its data is unknown, but at least {before.lag_s:.1f} s."
-    write_line(f"{age}  The source was last seen at revision {source_revision}, and may have gone on since.")
+    write_line(f"{age}  The source was last seen at revision {source_revision}, and may have changed since.")
     if before.problem:
         write_line(f"Before the switch: {before.problem}")
 
@@ -378,7 +377,7 @@ def _print_switched(state: FollowState) -> None:
     if not session().is_plain:
         write_line(json.dumps(_state_fields(state)))
     else:
-        forced_text = "may or may not be stopped" if state.fence_id else "was not stopped"
+        forced_text = "may or may not be fenced" if state.fence_id else "was not fenced"
         source = forced_text if state.was_forced else "takes no more writes of keys"
         write_line(f"{_switched_text(state)}  The source {source}.")
     sys.stdout.flush()  # the command may go on to watch the source

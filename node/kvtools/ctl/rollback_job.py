@@ -91,7 +91,7 @@ class Job(ExitStack):
                 archive, point, self._prefix, self._versions, scratch=self._scratch, on_progress=report
             )
         if mismatch := self._link.run(lambda client: _check_history(client, archive, past)):
-            problem = f"{archive.store} is not proven to be a backup of this cluster: {mismatch.text}"
+            problem = f"{archive.store} can't be verified as a backup of this cluster: {mismatch.text}"
             if not allows_other_history and mismatch.cause is not Cause.UNPROVEN:
                 raise CommandFailedError(f"{problem}. Check --endpoints, or add --allow-other-history")
             click.echo(f"Warning: {problem}", err=True)

@@ -68,7 +68,7 @@ class Link:
             if self._pinned is None or not is_transient(error):
                 raise
             raise CommandFailedError(
-                f"{error.text}. This cluster can't prove that it wasn't restored or replaced meanwhile."
+                f"{error.text}. This cluster can't verify that it wasn't restored or replaced meanwhile."
                 " If it wasn't, repeat the command"
             ) from None
 

@@ -103,7 +103,7 @@ def _cpu(cpu: Cpu) -> Line:
     other = max(cpu.cores - cpu.clients - cpu.replication - cpu.upkeep, 0)
     return Line(
         f"They use {cpu.cores:.2f} cores: clients {cpu.clients:.2f}, replication {cpu.replication:.2f},"
-        f" upkeep {cpu.upkeep:.2f}, other {other:.2f}."
+        f" maintenance {cpu.upkeep:.2f}, other {other:.2f}."
     )
 
 

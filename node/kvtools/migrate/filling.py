@@ -64,7 +64,7 @@ async def fill(
             if the source fails.
         digests: See `fill_requests`.
     """
-    log.info("filling the cluster from a snapshot of %s", ",".join(source.endpoints))
+    log.info("syncing the cluster from a snapshot of %s", ",".join(source.endpoints))
     loop = asyncio.get_running_loop()
     async with downloaded(source, scratch) as path:
         requests = _requests_of(path, revision, digests)

@@ -119,7 +119,9 @@ class Follower:
             return switched.state
         finally:
             if self._forwarder.is_fencing:
-                log.error("a switch is unfinished: the source may refuse writes until a follower runs again")
+                log.error(
+                    "a switch is unfinished: the source may refuse writes until a replicator runs again"
+                )
         raise AssertionError("following ends only with an exception")
 
     async def _warn_of_missed_users(self) -> None:
@@ -187,9 +189,9 @@ class Follower:
 
     async def _back_off(self, error: Exception) -> None:
         if self._steps is None and _is_refused_login(error):
-            raise FollowError(f"{error}; the follower needs the role root on both sides") from None
+            raise FollowError(f"{error}; the replicator needs the role root on both sides") from None
         cause = "the source was replaced" if isinstance(error, ForeignArchiveError) else error
-        self._set_problem(f"the follower can't go on: {cause}")
+        self._set_problem(f"the replicator can't continue: {cause}")
         await asyncio.sleep(self._backoff.take_s())
 
     def _set_problem(self, problem: str, *, has_rival: bool = False) -> None:
@@ -211,7 +213,7 @@ class Follower:
                 await self._check_finished(state)
             raise SwitchedError(state)
         if self._steps is not None and state.follower != self._id:
-            raise FollowError("another follower has taken over")
+            raise FollowError("another replicator has taken over")
         self._saw_unswitched = True
         self._forwarder.is_fencing = bool(state.fence_id)
         if state.alarm_id:
@@ -246,7 +248,7 @@ class Follower:
             forwarder.problem = ""
             await history_check.finish_fill(steps, status)
         if not history_check.is_proven:
-            forwarder.problem = "the follower is comparing the source's history with the copy"
+            forwarder.problem = "the replicator is comparing the source's history with the copy"
             self._relays.report()
         await history_check.prepare(steps, await self._checked_status())
         if steps.attempt > control.UNCHECKED:
@@ -311,7 +313,7 @@ class Follower:
             history_check.needs_refill = True
             self._set_problem(
                 f"the source has compacted its history up to revision {error.compact_revision}, but this"
-                f" cluster has only {feed.revision}; it is filled again from a snapshot"
+                f" cluster has only {feed.revision}; resyncing from a snapshot"
             )
         finally:
             self._forwarder.feed = None

@@ -59,7 +59,7 @@ class Forwarder:
         self.source_id = 0
         self.feed: Feed | None = None
         #: Why the cluster doesn't follow at the moment.
-        self.problem = "the follower is starting"
+        self.problem = "the replicator is starting"
         #: Whether the source can be fenced (its writes blocked) without an alarm, which would fail its health
         #: probes.
         self.spares_probes = False

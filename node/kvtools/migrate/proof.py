@@ -208,7 +208,7 @@ async def check_finished_move(source: Client, state: FollowState) -> None:
     header = await current(source)
     is_unchanged = (header.cluster_id, header.revision) == (state.source_id, state.switched_revision)
     if not is_unchanged or not await Fence(source, state.fence_id, {state.fence_id}).is_up():
-        raise FollowError(f"the source is at revision {header.revision}, and that switch doesn't stop it")
+        raise FollowError(f"the source is at revision {header.revision}, and that switch doesn't fence it")
 
 
 async def has_missed_users(source: Client, status: FollowStatusResponse) -> bool:

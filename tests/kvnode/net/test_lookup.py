@@ -21,7 +21,7 @@ async def test_the_last_answer_stands_in_for_a_slow_or_broken_name_server(monkey
         return await lookup.last_known_lookup(name_server, "peer") == [address]
 
     monkeypatch.setattr(lookup, "PATIENCE_S", 0.01)
-    with pytest.raises(TimeoutError, match="no name server answers for peer"):
+    with pytest.raises(TimeoutError, match="the DNS lookup of peer got no answer"):
         await finds("old")
     is_up.set()
     await until(lambda: finds("old"), ignoring=TimeoutError)

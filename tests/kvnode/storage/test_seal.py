@@ -42,7 +42,7 @@ def test_a_seal_sorts_after_all_changes_of_its_revision_and_before_the_next_one(
         False,
     )
     assert split_seal_key(seal_key(7)) == 7
-    with pytest.raises(ValueError, match="not the key of a seal"):
+    with pytest.raises(ValueError, match="not the key of a commit record"):
         split_seal_key(largest)
     with pytest.raises(ValueError, match="not a revision key"):
         split_revision_key(seal_key(7))
@@ -69,7 +69,7 @@ def test_changes_without_a_seal_are_damage() -> None:
     batch.put(*seal_record(5, 9, 2, 1, 77))
     batch.put(revision_key(6, 0), b"")
     engine.write(batch)
-    with pytest.raises(StorageCorruptError, match="its last record is not a seal"):
+    with pytest.raises(StorageCorruptError, match="the commit record is missing"):
         read_seal(engine)
 
 

@@ -129,7 +129,7 @@ def test_undelete_writes_only_when_told_to(filled: Filled) -> None:
 
 def test_a_proof_finds_a_flipped_bit_in_any_file(filled: Filled) -> None:
     assert "restored revision 7" in (text := filled.kvctl("verify").text)
-    assert "unproven" not in text
+    assert "unverified" not in text
     for path in [*filled.folder.glob("*/snapshots/*"), *filled.folder.glob("*/changes/*")]:
         whole = path.read_bytes()
         bit = random.randrange(8 * len(whole))

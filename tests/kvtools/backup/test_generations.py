@@ -371,7 +371,7 @@ async def test_a_proof_finds_joined_histories(member: MemberProcess, client: Cli
     old = f"old/*/snapshots/{2:019}-*"
     with pytest.raises(BackupError, match="revision 3 doesn't fit the keys before it"):
         prove(joined("changes", old, "new/*/changes/*"))
-    with pytest.raises(BackupError, match=r"don't lead to its snapshot|has another history"):
+    with pytest.raises(BackupError, match=r"don't lead to its snapshot|is from another timeline"):
         prove(joined("snapshots", old, "old/*/changes/*", f"new/*/snapshots/{3:019}-*"))
 
 

@@ -73,7 +73,7 @@ def test_evidence_of_another_history(original: Path, tmp_path: Path, pair, polls
 
 def test_without_evidence_the_revisions_are_named(original: Path, tmp_path: Path) -> None:
     done = verify_with(original, tmp_path, NEW_KEY, [Kind.ALL_LEASES, Kind.USERS, Kind.PROGRESS])
-    assert (done.code, "Revisions 4 to 4 are unproven" in done.text) == (0, True), done
+    assert (done.code, "Revisions 4 to 4 are unverified" in done.text) == (0, True), done
     result = json.loads(call_kvctl([], "backup", "verify", str(tmp_path), "-w", "json").text)
     assert result["unproven"] == [
         {"generation": 1, "first_revision": 4, "last_revision": 4, "reason": "Unchecked"}
@@ -91,10 +91,10 @@ def test_unproven_revisions_after_an_interruption_are_named(
     original: Path, tmp_path: Path, before, polls, delay_ms: int
 ) -> None:
     done = verify_with(original, tmp_path, NEW_KEY, polls, before, delay_ms)
-    assert (done.code, "Revisions 4 to 4 are unproven" in done.text) == (0, True), done
+    assert (done.code, "Revisions 4 to 4 are unverified" in done.text) == (0, True), done
     assert call_kvctl([], "backup", "verify", str(tmp_path), "--allow-unproven").code == 0
     done = call_kvctl([], "backup", "restore", str(tmp_path), f"--snapshot-file={tmp_path}/file")
-    assert (done.code, "may join two histories" in done.error_text) == (0, True)
+    assert (done.code, "may mix two timelines" in done.error_text) == (0, True)
 
 
 def test_a_new_backup_proves_a_sound_archive(tmp_path: Path) -> None:
@@ -107,9 +107,9 @@ def test_a_new_backup_proves_a_sound_archive(tmp_path: Path) -> None:
         assert not any(kvctl("put a v", "put b v", f"backup run {tmp_path}/first", "put new v", "put c v"))
         shutil.rmtree(next(tmp_path.glob("first/*/notes")))
         assert (
-            "unproven"
+            "unverified"
             in verify_with(tmp_path / "first", tmp_path / "copy", NEW_KEY, [], delay_ms=30_000).text
         )
         assert not any(kvctl(f"backup run {tmp_path}/copy"))
     done = call_kvctl([], "backup", "verify", f"{tmp_path}/copy")
-    assert (done.code, "unproven" in done.text) == (0, False)
+    assert (done.code, "unverified" in done.text) == (0, False)

@@ -81,7 +81,7 @@ def test_a_replica_that_lacks_a_segment_names_the_way_out() -> None:
 def test_no_change_is_replayed_across_a_doubt_and_its_last_state_is_spared() -> None:
     spared = Snapshot(2, 1, 0, 1), Claim(1, 1, 1, 0, 0), Segment(1, 2, 3, 2, 0), UnprovenBoundary(1, 1)
     names = files("a", *spared, Segment(2, 3, 4, 4, 0))
-    with pytest.raises(BackupError, match="not proven to continue revision 3"):
+    with pytest.raises(BackupError, match="could not be verified after revision 3"):
         plan(names)
     names += files("a", Snapshot(4, 2, 2, 5), Segment(3, 4, 5, 6, 0), Snapshot(5, 3, 3, 7))
     catalog = plan(names).history.catalog

@@ -95,7 +95,7 @@ async def test_the_follower_gives_up_if_the_source_was_restored(
 
     with pytest.raises(FollowError, match="recreated or restored"):
         await Follower(source, connect(new)).run()
-    assert "the follower has given up" in (await control.status(target)).problem
+    assert "the replicator has given up" in (await control.status(target)).problem
     await source.put("the source", "goes on")
     await control.force_switch(target)
     assert await contents(target) == before
@@ -242,7 +242,7 @@ async def test_the_status_says_why_the_first_follower_cannot_begin(start: Start,
     target = connect(new := start())
 
     async def tells() -> bool:
-        return "the follower can't go on" in (await control.status(target)).problem
+        return "the replicator can't continue" in (await control.status(target)).problem
 
     async with Client(f"http://127.0.0.1:{free_port()}", timeout_s=0.1) as source:
         running = asyncio.create_task(Follower(source, connect(new)).run())

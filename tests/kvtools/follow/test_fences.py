@@ -79,7 +79,7 @@ async def test_a_returning_follower_neither_adopts_nor_lifts_the_winners_fence(
     async with following(source, late):
         pass
     await record_fence(late)
-    assert "nobody takes writes" in (await kvctl(new, "migrate", "status")).stdout
+    assert "neither cluster takes writes" in (await kvctl(new, "migrate", "status")).stdout
     async with following(source, winner):
         await control.switch(winner)
 

@@ -67,7 +67,7 @@ async def test_the_guide_moves_from_etcd_and_goes_back(start: Start, connect: Co
     # A busy machine may need a longer pause.
     async with running(f"{FOLLOW.strip()} --max-pause 90s", old, new) as follower:
         await caught_up(source, target)
-        assert "Writes: passed on to the source" in await run(STATUS, old, new)
+        assert "Writes: forwarded to the source" in await run(STATUS, old, new)
         assert "Switched at revision 2, after a pause of" in await run(SWITCH, old, new)
         assert "Switched at revision 2" in await output_of(follower)
     new.stop()

@@ -157,11 +157,11 @@ async def test_an_interrupted_first_fill_goes_on_only_with_the_same_history(
     await restart(old, wipes=True)
     await write_and_compact(source, "x", "y")
     await die_after("END_FILL", source, second)
-    with pytest.raises(FollowError, match="no follower has checked"):
+    with pytest.raises(FollowError, match="no replicator has verified"):
         await control.force_switch(connect(second))
     with pytest.raises(OtherSourceError, match="differs from the copy's"):
         await Follower(source, connect(second)).run()
-    with pytest.raises(FollowError, match="its data is incomplete"):
+    with pytest.raises(FollowError, match="data is incomplete"):
         await control.force_switch(connect(second))
 
 

@@ -235,7 +235,7 @@ async def test_only_a_new_cluster_follows_and_it_can_wait_for_that(start: Start,
     old, new = start(max_feature_level="1"), start(wait_for_fill="true")
     source, target = connect(old), connect(new)
     for call in (target.put("key", "1"), target.lease.grant(60, timeout_s=1), target.lease.list(timeout_s=1)):
-        with pytest.raises(KvClientError, match="not filled from its source yet"):
+        with pytest.raises(KvClientError, match="has not finished its initial sync"):
             await call
     with pytest.raises(FollowError, match="follows no source"):
         await control.switch(target)

@@ -23,7 +23,7 @@ async def test_the_earlier_follower_gives_way_and_the_copy_stays_exact(
         while not first.done():
             await source.put("key", "written meanwhile")
             await asyncio.wait([first], timeout=0.05)
-        with pytest.raises(FollowError, match="another follower has taken over"):
+        with pytest.raises(FollowError, match="another replicator has taken over"):
             await first
         await source.put("key", "written afterwards")
         await caught_up(source, target)

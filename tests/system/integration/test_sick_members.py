@@ -215,7 +215,7 @@ async def test_a_client_with_one_address_and_the_operator_deal_with_an_isolated_
     async def has_stepped_aside():
         with suppress(MemberError):
             await operator.step_aside(sick.client_url)
-        return "sending clients away" in sick.log_text
+        return "disconnecting clients" in sick.log_text
 
     await until(has_stepped_aside)
 

@@ -61,7 +61,7 @@ _POLL_INTERVAL_S: Final = 0.05
 _FOLLOWER_WAIT_S: Final = 5.0
 _TRIES: Final = 5
 _RETRY_S: Final = 1.0
-_FENCED_NOTICE: Final = ".  The source refuses writes until the follower has reached it"
+_FENCED_NOTICE: Final = ".  The source refuses writes until the replicator has reconnected to it"
 
 
 def new_id() -> int:
@@ -130,7 +130,7 @@ async def force_switch(client: Client) -> FollowState:
     state = (await status(client)).state
     if state.phase != FollowState.SWITCHED and state.attempt > UNCHECKED:
         raise FollowError(
-            "the fill was interrupted: its data is incomplete, or no follower has checked it yet"
+            "the initial sync was interrupted: its data is incomplete, or no replicator has verified it yet"
         )
     await finish_refill(client, state)
     return (await step(client, FollowRequest(step=FollowRequest.FORCE_SWITCH))).state

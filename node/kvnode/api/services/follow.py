@@ -39,7 +39,7 @@ _PATH = "/kvcluster.Follow/"
 MESSAGE_BYTES: Final = 256 << 10
 _OTHER_HISTORY: Final = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
 _RIVAL_MESSAGE: Final = (
-    "another cluster has stopped the source to take over, so both would take writes.  If that cluster is gone"
+    "another cluster has fenced the source to take over, so both would take writes.  If that cluster is gone"
     " for good, first run `kvctl alarm disarm` at the source, or shut the source down"
 )
 

@@ -178,7 +178,7 @@ def _load_trusted(context: ssl.SSLContext, path: Path) -> None:
     trusted = read_certificates(path)
     if not trusted:
         # Not an error, because etcd also starts with such a file.  It is read again when it changes.
-        warn("trusting nobody", f"the CA file {path} has no certificate in PEM format")
+        warn("no certificate will be trusted", f"the CA file {path} has no certificate in PEM format")
         return
     try:
         with as_file(trusted, path) as file:

@@ -70,7 +70,7 @@ class TrustedCas:
                 self._deadlines_s.pop(connection, None)
             else:
                 self._deadlines_s.setdefault(connection, now_s + grace_s)
-                warn("retiring connections", f"their CA is no longer in {self._path}")
+                warn("closing connections gracefully", f"their CA is no longer in {self._path}")
         for connection, deadline_s in list(self._deadlines_s.items()):
             if now_s < deadline_s:
                 connection.retire()

@@ -19,21 +19,21 @@ def follow_metrics(member: Member) -> Iterator[Family]:
     )
     yield gauge(
         "kvnode_follow_filling",
-        "1 while the cluster is being filled from its source, and refuses clients.",
+        "1 during the initial sync from the source, while the cluster refuses clients.",
         int(following.is_filling),
     )
     yield gauge(
         "kvnode_follow_lag_seconds",
-        "This member has everything that the source had this long ago; 0 if it follows none.",
+        "Replication lag of this member behind the source; 0 if the cluster follows none.",
         relay.lag_s if relay else 0,
     )
     yield gauge(
         "kvnode_follow_lag_revisions",
-        "Revisions that the source had at the follower's last report, and that this member lacks.",
+        "Revisions that the source had at the replicator's last report, and that this member lacks.",
         relay.source_revision - member.applier.store.current_revision if relay else 0,
     )
     yield gauge(
         "kvnode_follower_connected",
-        "1 while the cluster's follower is connected to this member.",
+        "1 while the cluster's replicator is connected to this member.",
         int(relay is not None and relay.link is not None),
     )

@@ -34,9 +34,9 @@ def load_metrics(gate: Gate) -> Iterator[Family]:
     )
     windows = [((("kind", name),), window) for name, window in gate.admission.windows.items()]
     for kind, name, text, field in (
-        ("gauge", "waiting_requests", "Requests that wait for their turn", "waiting.count"),
-        ("counter", "delayed_total", "Requests that had to wait for their turn", "delayed"),
-        ("counter", "refused_total", "Requests that were refused or given up while they waited", "refused"),
+        ("gauge", "waiting_requests", "Requests in the admission queue", "waiting.count"),
+        ("counter", "delayed_total", "Requests that had to wait for admission", "delayed"),
+        ("counter", "refused_total", "Requests that were refused or cancelled while they waited", "refused"),
     ):
         values = [(labels, attrgetter(field)(window)) for labels, window in windows]
         yield labelled(kind, f"kvnode_admission_{name}", f"{text}, by kind.", values)

@@ -12,7 +12,9 @@ def memory_metrics(budget: MemoryBudget) -> Iterator[Family]:
     budget.has_changed.set()  # wake the memory monitor, so that an idle member rereads its limit
     budget.state.measure()
     yield gauge("kvnode_memory_limit_bytes", "Memory that this member may use.", budget.plan.limit)
-    yield gauge("kvnode_memory_budget_bytes", "Memory that clients may make it hold.", budget.total_bytes)
+    yield gauge(
+        "kvnode_memory_budget_bytes", "Memory that this member may hold for clients.", budget.total_bytes
+    )
     yield labelled(
         "gauge",
         "kvnode_memory_held_bytes",

@@ -20,7 +20,7 @@ def reader_metrics(member: Member) -> Iterator[Family]:
     )
     yield gauge(
         "kvnode_reader_lag_seconds",
-        "This reader has everything that was committed this long ago; measured twice a second. 0 on others.",
+        "Replication lag of this reader, measured twice a second; 0 on other members.",
         readers.lag_s if is_reader else 0,
     )
     yield labelled(

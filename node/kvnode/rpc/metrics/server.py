@@ -32,7 +32,7 @@ def _raft(member: Member) -> Iterator[Family]:
     )
     yield gauge(
         "kvnode_refuses_clients",
-        "Whether this member sends clients to the others.",
+        "Whether this member refuses clients, so that they move to other members.",
         bool(member.departure.refusal()),
     )
     yield gauge("etcd_server_is_leader", "Whether this member leads.", member.consensus.node.is_leader)

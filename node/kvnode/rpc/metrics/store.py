@@ -64,7 +64,7 @@ def _revisions(member: Member) -> Iterator[Family]:
     )
     yield histogram(
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
-        "How long each slice of a compaction blocked everything else.",
+        "How long each step of a compaction blocked the event loop.",
         stats.compaction_slice_ms,
     )
     yield histogram(

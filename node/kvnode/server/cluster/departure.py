@@ -78,10 +78,12 @@ class Departure:
             try:
                 await self._transport.call(member_id, _METHOD, b"", DRAIN_TIMEOUT_S + _ROUND_TRIP_S)
             except KvError as error:
-                log.info("member %x has not sent its clients away before its removal: %s", member_id, error)
+                log.info(
+                    "member %x has not disconnected its clients before its removal: %s", member_id, error
+                )
 
     async def _handle_notice(self, _payload: bytes) -> bytes:
-        log.info("%s: sending its clients away", _LEAVING)
+        log.info("%s: disconnecting its clients", _LEAVING)
         self._leaving_until_s = self._now_s() + self._removal_timeout_s  # the removal may fail
         if self.drain_clients is not None:
             await self.drain_clients(DRAIN_TIMEOUT_S)

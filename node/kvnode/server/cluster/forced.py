@@ -85,7 +85,7 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
     entries.append(Entry(hard_state.term, first + len(entries), EntryKind.NORMAL, end_history))
     raft_log.save(HardState(hard_state.term, hard_state.vote, entries[-1].index), entries)
     log.warning(
-        "--force-new-cluster: this member continues as the only one, with a new history; remove the flag now",
+        "--force-new-cluster: this member continues as the only one, on a new timeline; remove the flag now",
         extra={
             "removed": [f"{change.member_id:x}" for change in changes if not change.is_promotion],
             "last_index": entries[-1].index,

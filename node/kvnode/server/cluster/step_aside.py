@@ -110,7 +110,7 @@ class StepAside:
                 self._jobs.start("handing over leadership", self._leadership.pass_on)
             return
         if not is_aside:
-            log.warning("sending clients away, because other members serve, and %s", self._check.problem)
+            log.warning("disconnecting clients, because other members serve, and %s", self._check.problem)
         self._evidence_until_s = now_s + EVIDENCE_S
         self._refuse_clients()
 

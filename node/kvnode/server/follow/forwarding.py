@@ -329,7 +329,7 @@ class Forwarder:
                     if answer.code:
                         raise _SourceError(answer.code, answer.text)
                     return answer.response
-                reason = "the follower has left" if answer is None else answer.text
+                reason = "the replicator has disconnected" if answer is None else answer.text
             wait_s = timeout_s if following.state.switch_id else min(WAIT_S, timeout_s)
             if self._loop.time() >= begun_s + wait_s:
                 raise _NotForwardedError(reason)

@@ -1,7 +1,7 @@
 """Relays a standby's calls to its source cluster, and computes the replication lag.
 
 The *source* is the cluster that this one replicates.  The *replicator* (``kvctl migrate``, called follower in
-the protocol and in messages) is a client of both clusters.  It opens a stream to this member, executes the
+the protocol) is a client of both clusters.  It opens a stream to this member, executes the
 member's calls on the source, and regularly reports the source's revision.
 
 A member has neither the source's address nor its credentials.  A direct connection would not help while the
@@ -90,7 +90,7 @@ class Relay:
     def close(self, link: Link) -> None:
         self._links.discard(link)
         for call in link.unsent:
-            self._resolve(link, call.id, RelayAnswer(may_repeat=True, text="the follower has left"))
+            self._resolve(link, call.id, RelayAnswer(may_repeat=True, text="the replicator has disconnected"))
         for call_id in list(link.answers):
             self._resolve(link, call_id, None)
 
@@ -153,10 +153,10 @@ class Relay:
     def problem(self) -> str:
         """Why replication is not working at the moment, or an empty string."""
         if problem := self._state.applier.following.state.problem:
-            return f"the follower has given up: {problem}"
+            return f"the replicator has given up: {problem}"
         if (link := self.link) is not None:
             return link.problem
-        return self.reported_problem or "no follower is connected to this member (`kvctl migrate --from`)"
+        return self.reported_problem or "no replicator is connected to this member (`kvctl migrate --from`)"
 
     @property
     def reported_problem(self) -> str:

@@ -267,7 +267,7 @@ class MemoryMonitor:
         if level > self._warned_level or (budget.is_low and self._now_s() - self._warned_s >= WARN_S):
             log.warning(
                 "%s: %s",
-                "memory is full, so what keeps growing is refused" if budget.is_full else "memory is low",
+                "memory is full, so writes that add data are refused" if budget.is_full else "memory is low",
                 budget.warning,
                 extra={"clients": [client.decode() for client, _ in budget.heaviest()[:3]]},
             )

@@ -175,7 +175,9 @@ class Server:
             return [("token", _call(channel, [], "Auth/Authenticate", name="root", password=PASSWORD).token)]
         except grpc.RpcError as error:
             # An empty cluster has no authentication, and one that waits to be filled takes no login.
-            if error.code() is grpc.StatusCode.FAILED_PRECONDITION or "fill" in error.details():
+            # Releases before 0.10.0 call the initial sync a fill.
+            is_waiting = "initial sync" in error.details() or "fill" in error.details()
+            if error.code() is grpc.StatusCode.FAILED_PRECONDITION or is_waiting:
                 return []
             raise
 

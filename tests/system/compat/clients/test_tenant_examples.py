@@ -213,7 +213,9 @@ async def test_they_keep_watch_and_lock_when_their_member_falls_sick(start, tmp_
             service.next_port = lambda: trio.other.port  # the operator takes the pod out of the Service
             trio.mute(trio.sick)
             cut_s = time.time()
-            await asyncio.to_thread(wait_until, lambda: "sending clients away" in trio.sick.log_text, "aside")
+            await asyncio.to_thread(
+                wait_until, lambda: "disconnecting clients" in trio.sick.log_text, "aside"
+            )
             await asyncio.to_thread(kv.put, "settings/a", "1")
             await asyncio.to_thread(copies.wait_for, "\nsettings/a = 1\n")
             for name, log in copies.logs.items():
