@@ -160,7 +160,7 @@ async def check_end(
         status = await history_of(client)
         if status is None or ids != {status.lineage.id, status.lineage.parent_id}:
             return Mismatch(
-                Cause.OTHER_HISTORY, f"two histories were written to generation {catalog.generation}"
+                Cause.OTHER_HISTORY, f"two timelines were written to generation {catalog.generation}"
             )
     mismatch = await _check_revision(client, archive, catalog, end, scratch)
     if mismatch and mismatch.cause is Cause.BRANCHED:

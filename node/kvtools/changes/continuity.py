@@ -231,7 +231,7 @@ async def _check_data(source: Client, mark: Mark, compare: Compare | None) -> Mi
             is_same = True
     if is_same is None:
         text = f"the source's revision {mark.revision} can no longer be compared with the copy's"
-        return Mismatch(Cause.UNPROVEN, f"{text}, so it may have another history")
+        return Mismatch(Cause.UNPROVEN, f"{text}, so it may be from another timeline")
     text = f"the source's revision {mark.revision} differs from the copy's: it was recreated or restored"
     return None if is_same else Mismatch(Cause.DIFFERENT, text)
 

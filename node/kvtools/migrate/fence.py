@@ -133,7 +133,7 @@ class Fence:
             await self._refuses_writes() and await self.is_up()
         )
         if not is_stopped or (await current(self._source)).revision != revision:
-            raise FollowError("the source still takes writes, although it was told to stop")
+            raise FollowError("the source still takes writes, although it was fenced")
 
     async def lift(self) -> None:
         """Remove this fence, and no other fence or alarm."""

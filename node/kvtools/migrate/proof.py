@@ -155,7 +155,9 @@ class HistoryCheck:
         if self._is_unchecked or status.state.is_unchecked or steps.attempt > control.UNCHECKED:
             # An empty FILL step makes the standby refuse clients and switches again.
             await steps.send(FollowRequest(step=FollowRequest.FILL))
-            raise OtherSourceError(f"{mismatch.text}.  The fill was unfinished, so the copy can't be used")
+            raise OtherSourceError(
+                f"{mismatch.text}.  The initial sync was unfinished, so the copy is unusable"
+            )
         is_replaceable = mismatch.cause not in (Cause.DIFFERENT, Cause.OTHER_CLUSTER)
         if not is_replaceable or (await current(self.source)).revision < revision:
             raise OtherSourceError(mismatch.text)
@@ -175,7 +177,7 @@ class HistoryCheck:
         if not status.has_level_2 and revision not in (1, self._replaces_at):
             raise OtherSourceError(
                 "the source has compacted revisions that the copy lacks.  Below feature level 2, the copy is"
-                " lost if the source fails during a refill",
+                " lost if the source fails during a resync",
                 replaceable_at=revision,
             )
         mark = (await self._source_mark()).encode()

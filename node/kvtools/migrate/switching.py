@@ -116,7 +116,7 @@ class Switch:
                 await feed.sync()
                 feed.check_quotas()
                 if compares_again and await compare(source, steps.target, feed) is None:
-                    raise FollowError("the hashes can't be compared, because the compaction marks differ")
+                    raise FollowError("the hashes can't be compared, because the compaction revisions differ")
                 await fence.confirm(revision)
                 if await auth_revision_of(source) != auth_revision:  # a fence doesn't prevent that
                     raise FollowError("users or roles were changed at the source during the switch")

@@ -143,7 +143,7 @@ def test_mistakes_are_shown_and_can_be_corrected(workload: Kubernetes, etcd: str
         workload.patch("kvcluster", "again", {"spec": {"follow": fields}})
 
     assert wrong.removeprefix("http://") in wait_for_reason(again, "FollowInterrupted")["message"]
-    with pytest.raises(CommandFailedError, match="not filled"):
+    with pytest.raises(CommandFailedError, match="initial sync"):
         workload.execute("again-0", "kvctl", "put", "too", "early")
     with pytest.raises(CommandFailedError, match="can't be removed before the promotion"):
         workload.patch("kvcluster", "again", {"spec": {"follow": None}})
