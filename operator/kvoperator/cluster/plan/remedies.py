@@ -59,12 +59,14 @@ def by_deleting(
 
 
 def by_renewing_identity(observed: Observed, place: S3Object | VolumeFile | None, pod: str) -> list[Remedy]:
-    """For a pod that fails to use a bucket without keys. Only a new pod gets its account's credentials."""
+    """For a failing pod that uses a bucket without keys. Only a new pod gets its account's credentials.
+
+    The failure may have another cause, so the advice is conditional.
+    """
     if not isinstance(place, S3Object) or place.bucket.credentials_secret:
         return []
-    return [
-        by_deleting(observed, "If you have bound its service account since the pod was made", f"pod {pod}")
-    ]
+    purpose = "If the bucket denies access, grant it to the pod's service account, and then recreate the pod"
+    return [by_deleting(observed, purpose, f"pod {pod}")]
 
 
 def by_recreating(observed: Observed, purpose: str, outcome: Outcome) -> Remedy:
