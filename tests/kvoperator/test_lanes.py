@@ -175,7 +175,7 @@ async def test_a_new_spec_is_ready_only_when_a_slow_lane_has_seen_it(greeting: M
     await asyncio.sleep(0)
     world.change_spec({"progressDeadlineSeconds": 700})
     await turns(world, 2)
-    assert "waiting for the check of greeting" in world.condition("Ready")["message"]
+    assert "waiting for the greeting reconciler" in world.condition("Ready")["message"]
     answers.release()
     await turns(world, 3)
     assert world.condition("Ready")["status"] == "True"
@@ -251,7 +251,7 @@ async def test_a_mark_that_never_stays_is_not_taken_for_made() -> None:
     )
     await turns(world, 40)
     assert (len(patches), list(world.kube.all(PODS, NAMESPACE))) == (2, [])
-    assert "taking over volume claim data-demo-0" in world.condition("Ready")["message"]
+    assert "taking over PVC data-demo-0" in world.condition("Ready")["message"]
 
 
 @pytest.mark.parametrize("name", table.all_lanes())

@@ -68,10 +68,10 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
     archive.add_argument("--keep-count", type=int, help="snapshots to keep")
     archive.add_argument("--keep-days", type=int, help="days that stay restorable")
     archive.add_argument("--prove", action="store_true", help="restore backups, and compare their hashes")
-    archive.add_argument("--proof-schedule", help="when to prove; default: after each snapshot")
-    archive.add_argument("--scratch", type=Path, help="folder in which proofs restore")
+    archive.add_argument("--proof-schedule", help="when to verify backups; default: after each snapshot")
+    archive.add_argument("--scratch", type=Path, help="scratch folder for verifying backups")
     archive.add_argument(
-        "--request-file", required=True, type=Path, help="each new text in this file asks for a snapshot"
+        "--request-file", required=True, type=Path, help="each change of this file requests a snapshot"
     )
     archive.add_argument("--host", help="address at which to serve the report; default: all")
     archive.add_argument("--port", type=int, default=ARCHIVER_PORT, help="port of the report")
@@ -87,7 +87,7 @@ def add_commands(parser: argparse.ArgumentParser) -> None:
         command.add_argument(
             "--ignore", action="append", default=[], help="an archive of the same cluster name to leave out"
         )
-    plan = commands.add_parser("plan", help="print what a restore of a cluster's own past would give")
+    plan = commands.add_parser("plan", help="preview a restore from the cluster's own archive")
     plan.add_argument("--target", required=True, help="the folder of the cluster's archive")
     plan.add_argument("--cluster-id", required=True, help="the cluster's ID, in hexadecimal")
     plan.set_defaults(run=_plan, ignore=[], allow_earlier_users=False)
@@ -121,15 +121,20 @@ def _add_restore(commands: _Commands) -> argparse.ArgumentParser:
     restore.add_argument("--initial-cluster-token", required=True)
     restore.add_argument("--initial-advertise-peer-urls", required=True)
     restore.add_argument(
-        "--bump-revision", type=int, default=0, help="raise the revision by so much, and mark it compacted"
+        "--bump-revision", type=int, default=0, help="raise the revision by this much, and mark it compacted"
     )
     restore.add_argument(
-        "--allow-earlier-users", action="store_true", help="accept users whose access may have been withdrawn"
+        "--allow-earlier-users", action="store_true", help="accept users whose access may have been revoked"
     )
-    restore.add_argument("--newest", action="store_true", help="continue the source's newest history, if any")
+    restore.add_argument(
+        "--newest", action="store_true", help="continue the source's newest timeline, if any"
+    )
     restore.add_argument("--had-data", action="store_true", help="with --newest: refuse an empty source")
     restore.add_argument(
-        "--quiet-seconds", type=float, default=_QUIET_S, help="with --newest: how long no archive may grow"
+        "--quiet-seconds",
+        type=float,
+        default=_QUIET_S,
+        help="with --newest: how long all archives must be idle",
     )
     restore.add_argument(
         "--taken-over", action="append", default=[], help="with --newest: digest of a cluster ID to refuse"
@@ -149,7 +154,7 @@ def _add_volume_commands(commands: _Commands) -> None:
     swap.add_argument("--cluster-id", required=True, help="ID of the restored cluster, in hexadecimal")
     swap.set_defaults(run=lambda args: _run_and_report(lambda: _swap(args)))
 
-    detach = commands.add_parser("detach", help="make a copied data directory that of a new cluster")
+    detach = commands.add_parser("detach", help="turn a copied data directory into a new cluster")
     detach.add_argument("--data-dir", required=True, type=Path, help="directory to change")
     detach.add_argument("--member", required=True, help="the only member that may continue")
     detach.add_argument("--name", required=True, help="this member; this and the flags below as for kvnode")

@@ -181,7 +181,7 @@ def restore_newest(
             if had_data:
                 raise AgentError(f"this cluster had data, but {error}") from None
             archives.require_true_listing()
-            return {"skipped": f"{error}, so the cluster begins empty", BEGINS_EMPTY: True}
+            return {"skipped": f"{error}, so the cluster starts empty", BEGINS_EMPTY: True}
         former_cluster_id = plan.history.catalog.cluster_id or 0
         cluster_ids = {former_cluster_id, *archives.listing.predecessors(former_cluster_id)}
         standbys.require_no_takeover(cluster_ids)

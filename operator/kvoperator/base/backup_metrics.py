@@ -9,7 +9,7 @@ __all__ = ["BackupMetrics"]
 
 _HELP: Final = {
     "last_success_seconds": "When the newest snapshot was taken, in seconds since the epoch; 0 if never.",
-    "last_proof_seconds": "When a backup was last proven, in seconds since the epoch; 0 if never.",
+    "last_proof_seconds": "When a backup was last verified, in seconds since the epoch; 0 if never.",
     "next_seconds": "When the next snapshot is due, in seconds since the epoch.",
     "earliest_seconds": "The earliest time that can be restored, in seconds since the epoch.",
     "lag_seconds": "The age of the oldest change that a continuous backup may lack.",

@@ -116,7 +116,7 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
             metadata = {"labels": dict(action.labels), "annotations": dict(action.annotations)}
             await kube.patch(CLAIMS, namespace, action.name, {"metadata": metadata}, uid=action.uid)
             if action.adopted_from:
-                message = f"took over volume claim {action.name} of the former cluster {action.adopted_from}"
+                message = f"took over PVC {action.name} of the former cluster {action.adopted_from}"
                 return [Event(reason="VolumeAdopted", message=message)]
             return []
         case DeletePod():
@@ -126,15 +126,11 @@ async def act(action: KubeAction, target: Observed, kube: KubeApi) -> Sequence[E
             return [Event(reason="PodDeleted", message=f"deleted pod {action.name}: {action.why}")]
         case DeleteClaim():
             await kube.delete(CLAIMS, namespace, action.name, uid=action.uid)
-            return [
-                Event(reason="VolumeDeleted", message=f"deleted volume claim {action.name}: {action.why}")
-            ]
+            return [Event(reason="VolumeDeleted", message=f"deleted PVC {action.name}: {action.why}")]
         case ResizeClaim():
             patch = {"spec": {"resources": {"requests": {"storage": action.size}}}}
             await kube.patch(CLAIMS, namespace, action.name, patch, uid=action.uid)
-            return [
-                Event(reason="VolumeResized", message=f"resizing volume claim {action.name} to {action.size}")
-            ]
+            return [Event(reason="VolumeResized", message=f"resizing PVC {action.name} to {action.size}")]
         case CreateJob():
             await kube.create(JOBS, namespace, dict(action.manifest))
             return [Event(reason="Created", message=action.why)]

@@ -215,14 +215,14 @@ class _Pass:
         return proposal
 
     def _placeholder_proposal(self, name: str, context: Context) -> Proposal[Any]:
-        waits_for = f"the check of {name}" if self._history.proposals.may_have_work(name, context) else ""
+        waits_for = f"the {name} reconciler" if self._history.proposals.may_have_work(name, context) else ""
         return replace(self._unchanged_proposal(name, context, _RETRY_SLOW_LANE_S), waits_for=waits_for)
 
     def _unchanged_proposal(self, name: str, context: Context, retry_s: float) -> Proposal[Any]:
         types = self._lanes[name].conditions
         kept = tuple(condition for condition in context.observed.status.conditions if condition.type in types)
         if context.now_s - self._history.no_plan_since_s.setdefault(name, context.now_s) >= _LANE_STALE_S:
-            kept = unchecked(kept, f"the lane {name} fails or hangs; see the operator's log")
+            kept = unchecked(kept, f"the {name} reconciler fails or hangs; see the operator's log")
         return Proposal(conditions=kept, requeue_after_s=retry_s)
 
     async def _handle_lane_error(self, lane: str, error: Exception) -> float:
@@ -232,9 +232,9 @@ class _Pass:
         log_fields = {"cluster": key_of(self._cluster), "lane": lane}
         if not isinstance(error, OperatorError):
             self._tools.metrics.passes.labels("bug").inc()
-            logger.error("a lane failed with an unexpected error", extra=log_fields, exc_info=error)
+            logger.error("a reconciler failed with an unexpected error", extra=log_fields, exc_info=error)
             return _RETRY_BUG_S
-        logger.warning("a lane failed; will retry", extra={**log_fields, "error": str(error)})
+        logger.warning("a reconciler failed; will retry", extra={**log_fields, "error": str(error)})
         if isinstance(error, KubeRefusedError):
             await self._executor(lane).warn_once("ReadRefused", str(error))
         return RETRY_UNAVAILABLE_S

@@ -253,13 +253,13 @@ def describe(action: Action) -> str:
         case PatchPod():
             return f"patch pod {action.name}"
         case PatchClaim():
-            return f"patch volume claim {action.name}"
+            return f"patch PVC {action.name}"
         case DeletePod():
             return f"delete pod {action.name}: {action.why}"
         case DeleteClaim():
-            return f"delete volume claim {action.name}: {action.why}"
+            return f"delete PVC {action.name}: {action.why}"
         case ResizeClaim():
-            return f"grow volume claim {action.name} to {action.size}"
+            return f"grow PVC {action.name} to {action.size}"
         case AddLearner():
             return f"add learner {action.peer_url}"
         case PromoteMember():
@@ -271,7 +271,7 @@ def describe(action: Action) -> str:
         case MoveLeader():
             return f"move leadership from {action.from_name} to {action.target_name}: {action.why}"
         case StepAside():
-            return f"send the clients of {action.pod_name} away"
+            return f"disconnect the clients of {action.pod_name}"
         case CreateJob():
             return f"create a Job: {action.why}"
         case CreateSnapshot():

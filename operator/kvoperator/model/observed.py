@@ -431,9 +431,9 @@ class Observed:
         """Why the pod doesn't run, according to Kubernetes, or else why its member can't serve; or ""."""
         pod, claim = self.pod(ordinal), self.claim(ordinal)
         if claim is not None and claim.phase == "Pending" and claim.warning:
-            return f"volume claim {claim.name}: {claim.warning}"
+            return f"PVC {claim.name}: {claim.warning}"
         if pod is None:
             return self.workload.warning if self.workload is not None else ""
         if pod.is_node_lost:
-            return "its node doesn't report"
+            return "its node is unreachable"
         return pod.message or (self.ailments[ordinal].why if ordinal in self.ailments else "")

@@ -135,7 +135,7 @@ class Reason(StrEnum):
         "Raise the memory limit in spec.resources.")
     MEMORY_TOO_SMALL = ("MemoryTooSmall", _BROKEN, "A member's data doesn't fit into its memory limit.",
         "Raise the memory limit in spec.resources.")
-    NODE_LOST = "NodeLost", _BROKEN, "A pod's node doesn't report.", "Start it, or replace the member."
+    NODE_LOST = "NodeLost", _BROKEN, "A pod's node is unreachable.", "Start it, or replace the member."
 
     # Volumes
     BOUND = "Bound", _FINE, "All volumes exist and have the right size."
@@ -146,17 +146,17 @@ class Reason(StrEnum):
     TERMINATING = ("Terminating", _BUSY, "A PVC is being deleted.",
         "If it has the last copy of the data, set the reclaim policy of its PersistentVolume to Retain.")
     VOLUME_PENDING = "VolumePending", _BUSY, "A pod waits for its volume.", _CLAIMS
-    PROVISIONING_FAILED = "ProvisioningFailed", _BUSY, "An attempt to make a volume has failed.", _CLAIMS
+    PROVISIONING_FAILED = "ProvisioningFailed", _BUSY, "An attempt to provision a volume has failed.", _CLAIMS
     STORAGE_CLASS_MISSING = ("StorageClassMissing", _BROKEN,
         "The class doesn't exist, or none is the default.",
         "Create the storage class, or correct spec.storage.storageClassName.")
     RESIZE_FAILED = ("ResizeFailed", _BROKEN, "A volume can't grow, or can't be replaced safely.",
-        "Remove the cause that the message names, or take back the edit of spec.storage.")
+        "Remove the cause that the message names, or revert the change to spec.storage.")
     LOST = "Lost", _BROKEN, "A PVC's PersistentVolume was deleted.", "Replace that member."
     FOREIGN_VOLUME = ("ForeignVolume", _PERSON, "A PVC isn't this cluster's.",
         "Adopt it or delete it, with a command in the message.")
     RETAINED_VOLUME = ("RetainedVolume", _PERSON, "A removed member's volume blocks a new member.",
-        "Delete the volume claim.")
+        "Delete the PVC.")
     VOLUMES_MISSING = ("VolumesMissing", _PERSON, "The volumes with the data are gone, empty or damaged.",
         "Bring the volumes back, or restore a backup.")
 
@@ -182,7 +182,7 @@ class Reason(StrEnum):
     OPEN_TO_ALL = ("OpenToAll", _PERSON, "The policy from version 0.1.0 lets every client in.",
         "Set spec.networkPolicy.allowedClients.")
     SHARED_AUTHORITY = ("SharedAuthority", _PERSON, "A client's certificate opens the peer port.",
-        "Use separate authorities for clients and members, or set spec.tls.peer.hostName.")
+        "Use separate CAs for clients and members, or set spec.tls.peer.hostName.")
 
     # Certificates, the worst first
     SECRET_MISSING = ("SecretMissing", _BROKEN, "A Secret, or a key in it, doesn't exist.",
@@ -207,7 +207,7 @@ class Reason(StrEnum):
     ISSUING = "Issuing", _BUSY, "The operator is issuing certificates."
     REPLACING_AUTHORITY = "ReplacingAuthority", _BUSY, "Members trust the old and the new CA."
     OWN_AUTHORITY = ("OwnAuthority", _BROKEN, "The operator can't use the CA that you provided.",
-        "Correct or renew the authority's Secret.")
+        "Correct or renew the CA's Secret.")
     SECRET_NAME_TAKEN = "SecretNameTaken", _BROKEN, "An unrelated Secret has the same name.", _RENAME
     CERT_MANAGER_MISSING = ("CertManagerMissing", _BROKEN, "cert-manager is missing, or doesn't answer.",
         "Install or start it, or remove spec.tls.issuerRef.")
@@ -232,7 +232,7 @@ class Reason(StrEnum):
         "Delete keys, or raise the limit.")
     QUOTA_NOT_IN_SPEC = ("QuotaNotInSpec", _PERSON, "The promotion will remove quotas of the source.",
         "Add them to this cluster or its KVUsers.")
-    QUOTA_NOT_SET = "QuotaNotSet", _BROKEN, "A quota is not in force.", "Correct the cause in the message."
+    QUOTA_NOT_SET = "QuotaNotSet", _BROKEN, "A quota is not enforced.", "Correct the cause in the message."
     SERVICE_CLOSED = ("ServiceClosed", _BROKEN, "Clients are kept out until the users are checked.",
         "Check that the operator has the password of root.")
     ROOT_SECRET_INVALID = "RootSecretInvalid", _BROKEN, "The Secret of root is unusable.", "Correct it."
@@ -276,7 +276,7 @@ class Reason(StrEnum):
     PREDECESSOR_ARCHIVE = "PredecessorArchive", _PERSON, "An earlier cluster has left an archive.", _ARCHIVE
     BACKUP_FAILING = "BackupFailing", _BROKEN, "Snapshots or uploads fail.", _ARCHIVER
     BACKUP_POD_FAILED = "BackupPodFailed", _BROKEN, "The archiver doesn't run.", _ARCHIVER
-    PROOF_FAILED = "ProofFailed", _BROKEN, "A trial restore has failed.", _ARCHIVER
+    PROOF_FAILED = "ProofFailed", _BROKEN, "Backup verification (a trial restore) has failed.", _ARCHIVER
     SUPERSEDED = ("Superseded", _BROKEN, "Another cluster has replaced this one, and both accept writes.",
         "Keep one of them, and hibernate or delete the other.")
     RESTORE_FAILED = ("RestoreFailed", _BROKEN, "The backup can't be restored.",
@@ -287,7 +287,7 @@ class Reason(StrEnum):
     # Standbys
     FOLLOWING = "Following", _FINE, "The standby keeps up with its source."
     PROMOTED = "Promoted", _FINE, "The standby has taken over."
-    FILLING = "Filling", _BUSY, "The standby copies a snapshot of its source."
+    FILLING = "Filling", _BUSY, "Initial sync: the standby copies a snapshot of its source."
     SWITCHING = "Switching", _BUSY, "The standby is taking over."
     FOLLOW_LAGGING = ("FollowLagging", _PERSON, "The standby is more than 30 s behind.",
         "Check the network to the source, and spec.follow.resources.")
@@ -295,8 +295,8 @@ class Reason(StrEnum):
         "Delete or hibernate this cluster.")
     FOLLOW_INTERRUPTED = ("FollowInterrupted", _BROKEN, "No changes arrive from the source.",
         "If the source is gone for good: kubectl kv promote NAME --force -n NAMESPACE")
-    FOLLOWER_FAILED = "FollowerFailed", _BROKEN, "The follower's pod doesn't work.", _FOLLOWER
-    OTHER_HISTORY = ("OtherHistory", _BROKEN, "The source's history has diverged from this copy.",
+    FOLLOWER_FAILED = "FollowerFailed", _BROKEN, "The replicator's pod doesn't work.", _FOLLOWER
+    OTHER_HISTORY = ("OtherHistory", _BROKEN, "The source is on another timeline than this copy.",
         "To take over with this copy: kubectl kv promote NAME --force -n NAMESPACE")
     NOT_EMPTY = ("NotEmpty", _BROKEN, "The cluster has data of its own, so it can't follow.",
         "Remove spec.follow, or begin with new volumes.")

@@ -72,7 +72,7 @@ def _last_settings(cluster: Cluster) -> Json:
             return dict(snapshot["spec"])
     raise CommandFailedError(
         f"{cluster} has no spec.backup and no earlier KVSnapshot. Say where to store the backup, "
-        "for example with --to pvc://CLAIM or --to s3://BUCKET"
+        "for example with --to pvc://NAME or --to s3://BUCKET"
     )
 
 
@@ -90,7 +90,7 @@ def _await_snapshot(cluster: Cluster, name: str, wait: WaitOptions) -> None:
         return status.get("phase") == "Succeeded", state or "waiting for the operator"
 
     if wait.until(
-        poll, afterwards=f"To see how far it is: kubectl get kvsnapshot {name} -n {cluster.namespace}"
+        poll, afterwards=f"To see its progress: kubectl get kvsnapshot {name} -n {cluster.namespace}"
     ):
         file = status.get("artifact") or {}
         click.echo(f"KVSnapshot {name} has revision {file.get('revision')}, in {size(file.get('bytes', 0))}:")

@@ -35,11 +35,11 @@ def restore_in_place(cluster: Cluster, fields: Json, wait: WaitOptions, *, yes: 
     if dry_run:
         click.echo(f"{ANNOTATION_RESTORE}: '{_request(cluster, fields)}'")
         return
-    users = "go back too" if fields.get("allowEarlierUsers") else "stay as they are now"
+    users = "are rolled back too" if fields.get("allowEarlierUsers") else "stay as they are now"
     consequence = (
-        "all members stop, the present state is saved in the archive, and all keys and leases go back. "
-        f"Users and roles {users}. The cluster gets a new ID, so any standbys stop following; "
-        "their condition Following says how to copy the data again."
+        "all members stop, the present state is saved in the archive, and all keys and leases are rolled "
+        f"back. Users and roles {users}. The cluster gets a new ID, so any standbys stop following; their "
+        "condition Following says how to copy the data again."
     )
     confirm(cluster, consequence, yes=yes)
     request = _request(cluster, fields)
@@ -47,7 +47,8 @@ def restore_in_place(cluster: Cluster, fields: Json, wait: WaitOptions, *, yes: 
     if done := wait.for_cluster(cluster, lambda latest: _is_done(latest, request)):
         restore = done.status("restore")
         click.echo(
-            f"Restored {done} at revision {restore['revision']}. Its data is of {with_age(restore['time'])}."
+            f"Restored {done} at revision {restore['revision']}. Its data is as of "
+            f"{with_age(restore['time'])}."
         )
         undo = done.command(f"restore {done.name} --in-place --archive {restore['savedArchive']}")
         note(f"The former state, revision {restore['savedRevision']}, is saved. To return to it: {undo}")
@@ -64,7 +65,7 @@ def _check(cluster: Cluster, fields: Json) -> None:
         raise CommandFailedError(f"--in-place needs the archive of spec.backup, and {cluster} has none")
     if cluster.status("restore", "phase") not in (None, Phase.RESTORED, Phase.FAILED):
         command = cluster.command(f"status {cluster.name}")
-        raise CommandFailedError(f"a restore of {cluster} is under way. To see how far it is: {command}")
+        raise CommandFailedError(f"a restore of {cluster} is under way. To see its progress: {command}")
     try:
         parse_request(_request(cluster, fields))
     except SpecError as error:
@@ -88,7 +89,7 @@ def _is_done(cluster: Cluster, request: str) -> bool:
         if cluster.annotation(ANNOTATION_RESTORE) != request:
             raise CommandFailedError(
                 "somebody has removed or changed the request. If the operator saw it first, the restore "
-                f"goes on: {cluster.command(f'status {cluster.name}')}"
+                f"continues: {cluster.command(f'status {cluster.name}')}"
             )
         return False
     if restore["phase"] == Phase.FAILED:

@@ -207,7 +207,7 @@ def _consequence(cluster: Cluster, *, force: bool) -> str:
         return (
             f"this stops following {source} for good. Writes after revision {follow['revision']} are lost; "
             f"the source was last seen at revision {follow.get('sourceRevision', 'unknown')}, and may have "
-            f"gone on since. {_lag_text(follow)} Make sure that the source accepts no more writes."
+            f"advanced since. {_lag_text(follow)} Make sure that the source accepts no more writes."
         )
     if follow.get("phase") == Phase.STOPPED:
         advice = "If no other cluster has taken over, add --force to promote it as it is"

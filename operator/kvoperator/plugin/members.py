@@ -170,7 +170,7 @@ def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
         f"this continues from {survivor} alone, and deletes the volumes of "
         f"{', '.join(others) or 'all other members'}. Writes that only they had are lost. "
         "Switch off unreachable nodes first: members that still run there "
-        f"could go on accepting writes.{f' Applied log entries: {applied}.' if applied else ''}",
+        f"could keep accepting writes.{f' Applied log entries: {applied}.' if applied else ''}",
         yes=yes,
     )
 

@@ -12,7 +12,7 @@ from kvoperator.plugin.kubectl import Json
 __all__ = ["with_place"]
 
 _URL_FORMS: Final = (
-    "pvc://CLAIM/FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://ACCOUNT/CONTAINER/FOLDER"
+    "pvc://NAME/FOLDER, s3://BUCKET/FOLDER, gs://BUCKET/FOLDER or az://ACCOUNT/CONTAINER/FOLDER"
 )
 _FIELDS: Final = {
     "credentials_secret": "credentialsSecretName",

@@ -60,7 +60,7 @@ def request(
         return False
 
     withdrawal = f"kubectl annotate kvcluster {cluster.name} {annotation}- -n {cluster.namespace}"
-    return wait.for_cluster(cluster, poll, f"\nTo withdraw it, unless the operator has begun: {withdrawal}")
+    return wait.for_cluster(cluster, poll, f"\nTo cancel it, unless the operator has begun: {withdrawal}")
 
 
 def check_not_reverted(before: Cluster, latest: Cluster, annotation: str, token: str) -> None:

@@ -63,7 +63,7 @@ def check_point(source: Cluster, point: Json, generation: int | None) -> None:
         return
     if not point and generation is None and newest > 1:
         raise CommandFailedError(
-            f"the cluster has had {newest} histories, so its latest state is ambiguous. Choose one with "
+            f"the cluster has had {newest} timelines, so its latest state is ambiguous. Choose one with "
             f"--generation; {newest} is the present one. "
             f"To see all: kubectl kv backup list {backup.get('location')}"
         )

@@ -36,7 +36,7 @@ _FAILURES: Final = frozenset(
 
 @click.command("restore")
 @click.argument("new", metavar="CLUSTER")
-@click.option("--in-place", is_flag=True, help="Take CLUSTER itself back, after saving its present state.")
+@click.option("--in-place", is_flag=True, help="Roll back CLUSTER itself, after saving its current state.")
 @click.option("--archive", metavar="CLUSTERID", help="With --in-place: restore from this former cluster.")
 @click.option(
     "--snapshot", metavar="NAME", help="Restore this KVSnapshot.", shell_complete=completing_names(SNAPSHOTS)
@@ -59,7 +59,7 @@ _FAILURES: Final = frozenset(
 @click.option(
     "--allow-earlier-users",
     is_flag=True,
-    help="Accept users whose access may have been withdrawn. With --in-place: take users and roles back too.",
+    help="Accept users whose access may have been revoked. With --in-place: roll back users and roles too.",
 )
 @click.option("--dry-run", is_flag=True, help="Print the manifest or the request, and change nothing.")
 @YES
@@ -168,7 +168,7 @@ def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_ru
     note(f"Created KVCluster {created}.")
     if done := wait.for_cluster(created, _RestoreWatcher().is_restored):
         if moment := done.status("restore", "time"):
-            note(f"Its data is of {with_age(moment)}.")
+            note(f"Its data is as of {with_age(moment)}.")
         users = " Its clients need KVUsers of their own." if done.spec.get("auth") else ""
         click.echo(f"Restored {created}.{users}")
 
@@ -249,7 +249,7 @@ class _RestoreWatcher:
         if cluster.reason in _FAILURES:
             raise CommandFailedError(
                 f"the restore has failed: {for_plugin(cluster.condition('Ready').get('message', ''))}\n"
-                f"KVCluster {cluster} stays, and goes on once the cause is corrected. "
+                f"KVCluster {cluster} stays, and continues once the cause is corrected. "
                 f"To change it: kubectl edit kvcluster {cluster.name} -n {cluster.namespace}"
             )
         return cluster.is_settled

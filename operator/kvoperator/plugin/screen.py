@@ -53,7 +53,7 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
             )
             for row in facts["certificates"]
         ]
-        yield from _table(("CERTIFICATE", "SECRET", "EXPIRES", "AUTHORITY EXPIRES"), rows)
+        yield from _table(("CERTIFICATE", "SECRET", "EXPIRES", "CA EXPIRES"), rows)
     yield ""
     for label, text in (
         *_risks(facts, now_s),

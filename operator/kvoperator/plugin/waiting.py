@@ -41,9 +41,9 @@ def confirm(cluster: Cluster, consequence: str, *, yes: bool) -> None:
         return
     if sys.stdin is None or not sys.stdin.isatty():
         raise CommandFailedError(
-            "there is no terminal to ask at, so nothing was changed. To go on, add --yes"
+            "there is no terminal to ask for confirmation, so nothing was changed. To continue, add --yes"
         )
-    click.echo(f"To go on, type the cluster's name ({cluster.name}): ", nl=False, err=True)
+    click.echo(f"To continue, type the cluster's name ({cluster.name}): ", nl=False, err=True)
     if sys.stdin.readline().strip() != cluster.name:
         raise CommandFailedError("that is not the cluster's name, so nothing was changed")
 
@@ -121,7 +121,7 @@ class WaitOptions:
             latest = cluster.again()
             return is_done(latest), _state(latest)
 
-        afterwards = f"To see how far it is: {cluster.command(f'status {cluster.name}')}{hint}"
+        afterwards = f"To see its progress: {cluster.command(f'status {cluster.name}')}{hint}"
         return latest if self.until(poll, afterwards=afterwards) else None
 
 

@@ -167,11 +167,15 @@ class Runtime:
             return _RETRY_BUG_S
         except KubeError as error:
             self._metrics.passes.labels("unavailable").inc()
-            logger.warning("a pass failed; will retry", extra={"object": "/".join(key), "error": str(error)})
+            logger.warning(
+                "reconciliation failed; will retry", extra={"object": "/".join(key), "error": str(error)}
+            )
             return _RETRY_UNAVAILABLE_S
         except Exception:
             self._metrics.passes.labels("bug").inc()
-            logger.exception("a pass failed with an unexpected error", extra={"object": "/".join(key)})
+            logger.exception(
+                "reconciliation failed with an unexpected error", extra={"object": "/".join(key)}
+            )
             return _RETRY_BUG_S
         self._metrics.passes.labels("done").inc()
         return delay_s

@@ -72,7 +72,7 @@ class UserSync:
             reason = error.reason if isinstance(error, BlockedError) else Reason.REFUSED
             if reason in _WAITING_FOR_CLUSTER or is_new(self.user) or self._known_permissions() is None:
                 raise
-            message = f"{self.spec.identity.user} keeps its old login until the KVUser is mended or deleted"
+            message = f"{self.spec.identity.user} keeps its old login until the KVUser is fixed or deleted"
             raise BlockedError(reason, f"{message}: {error}") from error
 
     def _known_permissions(self) -> Permissions | None:

@@ -76,7 +76,7 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
             return UserTls(values | old_pair_values if is_valid else values)
         problem = (
             f"KVCluster {cluster.name} requires client certificates, and the operator doesn't have their "
-            f"authority. Set spec.certificateSecretRef to a certificate for {user}"
+            f"CA. Set spec.certificateSecretRef to a certificate for {user}"
         )
         return UserTls(values | old_pair_values, problem=problem)
     if ca_secret is not None and not has_labels(ca_secret, names.common_labels(cluster.name, "certificate")):

@@ -71,7 +71,7 @@ async def test_status_and_metrics_show_the_window() -> None:
     assert world.status()["backup"]["unproven"] == [
         {"firstRevision": 4, "lastRevision": 9, "reason": "Unchecked"}
     ]
-    assert "revisions 4 to 9 are unproven" in world.condition("BackupReady")["message"]
+    assert "revisions 4 to 9 are unverified" in world.condition("BackupReady")["message"]
     assert world.status()["backup"]["gaps"] == [{"from": to_timestamp(1), "to": to_timestamp(5)}]
     assert metric(world, "gaps") == 1
 
@@ -298,7 +298,7 @@ async def test_a_statefulset_of_the_same_name_is_left_alone() -> None:
     other = world.kube.put(STATEFUL_SETS, other)
     await world.settle()
     await run(world, 2)
-    assert "needs the name of StatefulSet demo-archiver" in world.condition("Ready")["message"]
+    assert "StatefulSet demo-archiver already exists" in world.condition("Ready")["message"]
     world.change_spec({"backup": None})
     await run(world, 2)
     assert world.kube.find(STATEFUL_SETS, NAMESPACE, WORKLOAD) == other

@@ -193,7 +193,7 @@ async def test_one_setting_serves_the_first_day_and_each_disaster(
 ) -> None:
     """https://github.com/cloudnative-pg/cloudnative-pg/issues/1424"""
     result = site.newest(**MANAGED)
-    assert "begins empty" in result["skipped"]
+    assert "starts empty" in result["skipped"]
     assert result["beginsEmpty"], "the operator posts an Event"
     assert "had data" in site.newest(had_data=True)["error"]
     await site.live("0")

@@ -113,7 +113,7 @@ async def test_clients_are_served_both_ways_for_the_overlap_and_as_long_as_the_u
     world.change_spec({"tls": {"managed": True, "overlapSeconds": 600}})
     await turns(world, 25, seconds=20)
     assert serving(world, "client") == {"http", "https"}
-    assert "the old and the new way" in world.condition("Ready")["message"]
+    assert "the old and the new settings" in world.condition("Ready")["message"]
     pods = pod_uids(world)
     world.change_spec({"tls": {"managed": True, "allowPlaintext": True}})
     await turns(world, 5, seconds=1000)

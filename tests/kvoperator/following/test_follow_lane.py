@@ -211,7 +211,7 @@ async def test_an_interrupted_switch_says_that_nobody_takes_writes() -> None:
     world.follower.show(world, {"state": {"terminated": {"exitCode": 137}}})
     await run(world, 1)
     assert shown(world) == ("SwitchInterrupted", "Stopped")
-    assert "nobody takes writes" in message(world)
+    assert "neither cluster accepts writes" in message(world)
 
 
 async def test_a_verdict_is_shown_and_a_persons_word_reaches_the_follower() -> None:
@@ -232,7 +232,7 @@ async def test_the_volumes_of_a_finished_move_are_not_taken_for_a_new_one() -> N
     world.follower.change(world, promote="Switch")
     await run(world)
     assert (shown(world), workload(world)) == (("NotEmpty", "Stopped"), None)
-    assert "earlier move" in message(world)
+    assert "earlier migration" in message(world)
     await advice.follow_to_outcome(world, *advice.remedies(world))
 
 
@@ -413,5 +413,5 @@ async def test_a_stateful_set_of_somebody_else_is_left_alone() -> None:
     theirs = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": {"replicas": 0}}
     world.kube.put(STATEFUL_SETS, theirs)
     await run(world, 20)
-    assert "which it did not make" in message(world)
+    assert "the operator did not create it" in message(world)
     assert (workload(world) or {})["spec"] == {"replicas": 0}

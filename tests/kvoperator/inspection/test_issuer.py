@@ -101,7 +101,7 @@ async def test_somebody_elses_secret_is_not_overwritten() -> None:
     world = World(4, replicas=1, spec={"tls": TLS})
     metadata = {"name": SERVER, "namespace": NAMESPACE}
     world.kube.put(SECRETS, {"apiVersion": "v1", "kind": "Secret", "metadata": metadata})
-    assert f"needs the name of Secret {SERVER}" in (await shown(world))[1]
+    assert f"Secret {SERVER} already exists" in (await shown(world))[1]
     assert not certificates(world)
 
 

@@ -182,7 +182,7 @@ async def test_a_member_is_refused_if_one_on_a_deleted_claim_has_applied_more() 
     assert "operation" not in world.status()
     events = [event for event in world.kube.all(EVENTS, NAMESPACE) if event["reason"] == "RequestRefused"]
     for message in (hint, events[0]["message"]):
-        assert "The volume claim of demo-1 was deleted" in message
+        assert "The PVC of demo-1 was deleted" in message
     assert "kubectl annotate" not in hint
 
 
@@ -241,7 +241,7 @@ async def test_a_member_that_is_evicted_while_another_one_restarts_degrades_the_
         assert world.condition("Degraded")["message"] == "demo-1 is Unhealthy"
 
 
-@pytest.mark.parametrize("why", ["its node doesn't report", "it doesn't answer"])
+@pytest.mark.parametrize("why", ["its node is unreachable", "it doesn't answer"])
 async def test_a_silent_member_is_refused_while_another_one_answers(why: str) -> None:
     world = await healthy()
     await world.lose(0, 1)

@@ -153,4 +153,4 @@ async def test_a_deleted_volume_keeps_its_pod_even_without_status_and_quorum() -
     world.change_spec({"hibernated": True})
     await turns(world, 10, seconds=15)
     assert identities(world) == members
-    assert "the volume claim of demo-2 was deleted" in world.condition("Hibernated")["message"]
+    assert "the PVC of demo-2 was deleted" in world.condition("Hibernated")["message"]

@@ -152,7 +152,7 @@ async def test_a_lost_node_is_named_with_the_command_that_replaces_its_member() 
     lose_node(world, "demo-1")
     await turns(world, 3)
     message = world.condition("Ready")["message"]
-    assert message.startswith("demo-1 is Unknown: its node doesn't report")
+    assert message.startswith("demo-1 is Unknown: its node is unreachable")
     assert f"kubectl annotate kvcluster demo {names.ANNOTATION_REPLACE_MEMBER}=demo-1 -n apps" in message
 
 

@@ -187,7 +187,7 @@ async def test_a_spare_without_a_node_holds_up_no_replacement() -> None:
     world.run_kubelet = run_on_three_nodes  # type: ignore[method-assign]
     world.change_spec({"storage": FAST})
     await turns(world, 20)
-    assert "demo-3, the spare for the edit" in world.condition("Ready")["message"]
+    assert "demo-3, the spare for the change" in world.condition("Ready")["message"]
     for name in ("demo-0", "demo-1", "demo-2"):  # as the guide advises
         annotate(world, names.ANNOTATION_REPLACE_MEMBER, name)
         await turns(world, 45)

@@ -69,7 +69,7 @@ async def test_a_restore_is_given_up_as_soon_as_any_node_is_lost(pod: str) -> No
     await reach(world, lambda: "Gathering" in str(world.kube.find(CLAIMS, NAMESPACE, "data-demo-0")))
     world.switch_off(world.node_of(pod))
     await turns(world, 14, seconds=5)  # Kubernetes needs 40 s to notice
-    assert world.status()["restore"]["error"] == f"the node of {pod} doesn't report"
+    assert world.status()["restore"]["error"] == f"the node of {pod} is unreachable"
     assert world.truth.serves()
 
 
@@ -143,9 +143,7 @@ async def test_a_recovery_leaves_the_pod_of_a_deleted_claim_to_the_user(
     await turns(world, 10, seconds=10)
     assert world.kube.find(CLAIMS, NAMESPACE, "data-demo-0")["metadata"]["uid"] == claim["metadata"]["uid"]
     message, (remedy,) = world.condition("Ready")["message"], remedies(world)
-    assert (
-        message.index("claim of demo-0 was deleted") < message.index("Retain") < message.index("delete pod")
-    )
+    assert message.index("PVC of demo-0 was deleted") < message.index("Retain") < message.index("delete pod")
     assert ("--force" in remedy["command"]) == is_lost
     await follow_to_outcome(world, remedy)
     assert len(world.healthy_ids()) == 3
@@ -161,7 +159,7 @@ async def test_another_member_can_be_chosen_while_a_recovery_waits_for_a_deleted
     annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-2")
     await turns(world, 10, seconds=10)
     assert world.status()["operation"]["target"] == "demo-2"
-    assert "claim of demo-0 was deleted" in world.condition("Ready")["message"]
+    assert "PVC of demo-0 was deleted" in world.condition("Ready")["message"]
 
 
 async def test_the_members_start_again_if_the_first_claim_is_deleted_while_a_restore_is_prepared() -> None:
@@ -169,7 +167,7 @@ async def test_the_members_start_again_if_the_first_claim_is_deleted_while_a_res
     await reach(world, lambda: "Preparing" in str(world.kube.find(PODS, NAMESPACE, "demo-0")))
     world.kube.mark_deleted(CLAIMS, world.kube.find(CLAIMS, NAMESPACE, "data-demo-0"))
     await world.settle()
-    assert world.status()["restore"]["error"] == "a volume claim was deleted"
+    assert world.status()["restore"]["error"] == "a PVC was deleted"
     assert len(world.healthy_ids()) == 3
 
 

@@ -214,7 +214,7 @@ def test_the_cluster_serves_while_a_node_is_down(
         faults.stop_node(node)
         writer.assert_writes(more=200)
         eventually(f"{victim} is not ready", lambda: not _is_ready(demo, victim), 60)
-        lost = "its node doesn't report"
+        lost = "its node is unreachable"
         eventually("the status names the node", lambda: lost in demo.condition("Degraded")["message"], 60)
         writer.assert_writes(more=200)
         assert demo.condition("Available")["status"] == "True"

@@ -93,7 +93,7 @@ def _invalid(secret: str, what: str, key: str) -> Finding:
 def _wrong_authority(use: CertificateUse, presented: Chain) -> Finding:
     message = (
         f"the certificate in Secret {use.secret} is from {presented[0].issuer.rfc4514_string()}, "
-        f"but no authority in ca.crt of Secret {use.trusted_by} has signed it"
+        f"but no CA in ca.crt of Secret {use.trusted_by} has signed it"
     )
     return Finding(Reason.WRONG_AUTHORITY, message)
 
@@ -141,7 +141,7 @@ def _check_times(secret: str, chain: Chain, now_s: float) -> Iterator[Finding]:
         what = f"the certificate in Secret {secret}"
         expired, expiring = Reason.CERTIFICATE_EXPIRED, Reason.CERTIFICATE_EXPIRING
         if certificate is not chain[0]:
-            what = f"the authority {certificate.subject.rfc4514_string()} of {what}"
+            what = f"the CA {certificate.subject.rfc4514_string()} of {what}"
             expired, expiring = Reason.AUTHORITY_EXPIRED, Reason.AUTHORITY_EXPIRING
         not_before_s = start_s(certificate)
         not_after_s = end_s(certificate)

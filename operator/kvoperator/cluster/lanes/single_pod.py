@@ -10,7 +10,17 @@ from kvoperator.manifests.metadata import Manifest, drift, is_owned_by
 from kvoperator.model import names
 from kvoperator.model.pod_life import PodLife
 
-__all__ = ["Apply", "Delete", "change", "correction", "deletion", "eviction", "is_own", "replacement"]
+__all__ = [
+    "Apply",
+    "Delete",
+    "change",
+    "correction",
+    "deletion",
+    "eviction",
+    "is_own",
+    "replacement",
+    "why_stuck",
+]
 
 _COOLDOWN_S: Final = 2.0
 """Seconds between two corrections of an object. Another program may change it back each time."""
@@ -105,3 +115,13 @@ def change(action: _A, subject: str, description: str, *, is_routine: bool = Tru
         repeat_after_s=inf if is_update else _COOLDOWN_S,
         cooldown_s=_COOLDOWN_S,
     )
+
+
+def why_stuck(pod: PodLife, name: str, namespace: str) -> str:
+    """The message for a pod that takes too long to start or to stop; empty for any other."""
+    if not pod.is_stuck:
+        return ""
+    if pod.is_terminating:
+        return f"{name} doesn't stop. Check its node and its finalizers"
+    why = pod.detail or f"see kubectl describe pod {name} -n {namespace}"
+    return f"{name} doesn't start: {why}"

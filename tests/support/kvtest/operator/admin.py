@@ -576,7 +576,7 @@ async def recover(administrator: Administrator) -> None:
     if (spec := administrator._cluster()["spec"]).get("antiAffinity") == "Required" and spec["replicas"] > 3:
         world.set_replicas(3)  # there are no more nodes
     for passes in _PATIENCE:
-        if "the old and the new way" in world.condition("Ready").get("message", ""):
+        if "the old and the new settings" in world.condition("Ready").get("message", ""):
             world.now_s += 180  # a change of TLS gives clients this long
         try:
             world.follower.finish(world)

@@ -496,7 +496,7 @@ async def _change_tls(world: FailpointWorld) -> None:
         is_replacing = world.condition("CertificatesIssued").get("reason") == "ReplacingAuthority"
         if count > 3 and world.is_settled() and not is_replacing:
             return
-        if is_replacing or "the old and the new way" in world.condition("Ready").get("message", ""):
+        if is_replacing or "the old and the new settings" in world.condition("Ready").get("message", ""):
             world.now_s += 60
     raise InvariantError(f"TLS has not changed after {MAX_PASSES} passes: {world.describe()}")
 

@@ -155,7 +155,7 @@ async def _act(action: plan.AuthAction, context: Context, tools: Tools) -> Seque
         await tools.cache.write_secret(updated_secret)
     name = context.spec.root_secret
     if action.is_drift:
-        message = f"root had another password than Secret {name}; the operator has reset it"
+        message = f"root's password did not match Secret {name}; the operator has reset it"
         return [Event(reason="PasswordReset", message=message, is_warning=True)]
     if not logins.is_enabled:
         return [Event(reason="AuthenticationEnabled", message=f"the password of root is in Secret {name}")]

@@ -130,7 +130,7 @@ def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction]
     name = context.spec.root_secret
     login_name = login_secret_name(context.observed.name)
     if secrets.applied is not None and not _is_own(context, secrets.applied):
-        message = f"the operator needs the name of Secret {login_name}, which it has not created"
+        message = f"Secret {login_name} already exists, and the operator did not create it"
         return _report_problem(context, Reason.NAME_TAKEN, message)
     if secrets.wanted is None:
         known = secrets.applied_password

@@ -31,10 +31,10 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
     restore = f"kubectl kv restore {observed.name} --in-place --archive {next(iter(others))}"
     diagnosis = advise(
         Reason.NEWER_ARCHIVE if report.is_restored else Reason.PREDECESSOR_ARCHIVE,
-        "the backup target has data of another history of this name, which the cluster may lack: "
+        "the backup target has data of another timeline of this cluster, which the cluster may lack: "
         + "; ".join(others.values()),
         Remedy("To continue with that data", f"{restore} -n {observed.namespace}", Outcome.RESTORES_BACKUP),
-        _remedy_to_ignore(context, "To do without it", others),
+        _remedy_to_ignore(context, "To ignore it", others),
     )
     return (context.condition(ConditionType.ARCHIVE_CONTINUED, False, *diagnosis),)
 
@@ -68,7 +68,7 @@ def _diagnose_other_writer(context: Context, report: ArchiverReport) -> Diagnosi
     observed_standbys = (
         takeover.standby for takeover in observed.takeovers if takeover.source_id in own_cluster_ids
     )
-    purpose = "If you keep this one, end the warning"
+    purpose = "If you keep this one, dismiss the warning"
     if standbys := sorted({*observed_standbys, *report.standbys}.difference(ignored)):
         other_writer = f"the standby {', '.join(standbys)} has taken over"
         remedy = by_annotating(

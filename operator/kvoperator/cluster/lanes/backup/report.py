@@ -17,6 +17,7 @@ from kvoperator.cluster.lanes.backup.plan import (
     previous_status,
     status_location,
 )
+from kvoperator.cluster.lanes.single_pod import why_stuck
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_annotating, by_renewing_identity
@@ -213,9 +214,11 @@ def _diagnose(
     old_condition: Condition | None,
 ) -> _Diagnosis:
     proof_error = status.get("proofError") if backup.proves else None
-    failed_proof = (Reason.PROOF_FAILED, f"the proof has failed: {proof_error}") if proof_error else None
+    failed_proof = (
+        (Reason.PROOF_FAILED, f"backup verification failed: {proof_error}") if proof_error else None
+    )
     if is_suspended(context) or (context.mode is Mode.HIBERNATED and not context.observed.statuses):
-        return failed_proof or (Reason.SUSPENDED, "backups go on when the members run again")
+        return failed_proof or (Reason.SUSPENDED, "backups resume when the members run again")
     if archiver_of(context) is None:
         return Reason.PENDING, "backups begin when the cluster serves clients"
     if failure := _pod_failure(context, live):
@@ -251,7 +254,7 @@ def _diagnose_healthy(
             f"backups are in {location}, and may be lost with the namespace. Use a bucket",
             by_annotating(
                 context.observed,
-                "If the claim's volume outlives the namespace",
+                "If the PVC's volume outlives the namespace",
                 ANNOTATION_BACKUP_OUTLIVES,
                 "true",
             ),
@@ -259,7 +262,7 @@ def _diagnose_healthy(
     revision_ranges = ", ".join(
         f"{first} to {last}" for first, last, _ in archive.unproven[-_MAX_LISTED_GAPS:]
     )
-    unproven = revision_ranges and f"; revisions {revision_ranges} are unproven, see status.backup.unproven"
+    unproven = revision_ranges and f"; revisions {revision_ranges} are unverified, see status.backup.unproven"
     return Reason.BACKED_UP, f"backups are in {location}{unproven}"
 
 
@@ -267,19 +270,14 @@ def _pod_failure(context: Context, live: ObservedArchiver) -> str:
     """What is wrong with the archiver's objects, if waiting won't help."""
     name = archiver_name(context.observed.name)
     if live.workload is not None and not is_own(context, live.workload):
-        return f"the operator needs the name of StatefulSet {name}, which it did not make"
+        return f"StatefulSet {name} already exists, and the operator did not create it"
     pod = live.life
     if pod.is_node_unreachable and live.report is None:
-        return f"the node of {name}-0 doesn't report"
+        return f"the node of {name}-0 is unreachable"
     if crash := pod.crash_loop(context.now_s - _CRASH_WINDOW_S):
         advice = ". Raise spec.backup.resources" if crash.is_out_of_memory else ""
         return f"{name}-0 exited with {crash.code}: {error_in(crash.message)}".strip(": ") + advice
-    if not pod.is_stuck:
-        return ""
-    if pod.is_terminating:
-        return f"{name}-0 doesn't stop. Check its node and its finalizers"
-    why = pod.detail or f"see kubectl describe pod {name}-0 -n {context.observed.namespace}"
-    return f"{name}-0 doesn't start: {why}"
+    return why_stuck(pod, f"{name}-0", context.observed.namespace)
 
 
 def _waited_s(context: Context, live: ObservedArchiver, old_condition: Condition | None) -> float:

@@ -81,7 +81,7 @@ async def _act(write: Write, context: Context, tools: Tools) -> Sequence[Event]:
         secrets = await _read_secrets(tools.kube, observed.namespace, write.group)
         replanned = plan_certificates(context, _states_of(context, write.group, secrets))
         if all(change.action != write for change in replanned.changes):
-            raise KubeConflictError(f"Secret {name} or its authority has changed", code=409)
+            raise KubeConflictError(f"Secret {name} or its CA has changed", code=409)
         content = _secret_patch(write, secrets, context, tools.clock())
         if write.version is None:  # the Secret doesn't exist yet
             content["metadata"] |= {"name": name, "namespace": observed.namespace}

@@ -28,12 +28,12 @@ _KUBELET_SYNC_S: Final = 120
 class Step(StrEnum):
     """The values describe the steps, for logs and Events."""
 
-    CREATE = "make an authority"
-    PREPARE = "make the next authority"
-    PROMOTE = "start to issue with the next authority"
-    RETIRE = "stop trusting former authorities"
+    CREATE = "create a CA"
+    PREPARE = "create the next CA"
+    PROMOTE = "start issuing with the next CA"
+    RETIRE = "stop trusting former CAs"
     ISSUE = "issue a certificate"
-    TRUST = "update the trusted authorities"
+    TRUST = "update the trusted CAs"
     ADOPT = "take over the Secret"
 
 
@@ -166,7 +166,7 @@ def plan_certificates(context: Context, stored: Mapping[str, SecretState]) -> Pr
     if conflicting_secrets:
         reason = Reason.SECRET_NAME_TAKEN
         message = (
-            f"the operator needs the name of Secret {conflicting_secrets[0]}, which it did not make. "
+            f"Secret {conflicting_secrets[0]} already exists, and the operator did not create it. "
             "Rename the cluster or that Secret"
         )
     elif problem:
@@ -176,7 +176,7 @@ def plan_certificates(context: Context, stored: Mapping[str, SecretState]) -> Pr
     elif any(write.version is None for write in writes):
         reason, message = Reason.ISSUING, changes[0].description
     elif is_replacing:
-        reason, message = Reason.REPLACING_AUTHORITY, "members trust the old and the new authority"
+        reason, message = Reason.REPLACING_AUTHORITY, "members trust the old and the new CA"
     else:
         reason, message = Reason.ISSUED, "the operator renews the certificates"
     is_healthy = reason in (Reason.ISSUED, Reason.REPLACING_AUTHORITY)
@@ -194,8 +194,8 @@ def _user_authority_problem(context: Context, group: CertificateGroup, authority
     else:
         return ""
     return (
-        f"the operator never replaces your own authority in Secret {group.secret}, but {why}. Move yours to "
-        "another Secret, and delete this one. To use your authority, set tls.issuerRef"
+        f"the operator never replaces your own CA in Secret {group.secret}, but {why}. Move yours to "
+        "another Secret, and delete this one. To use your CA, set tls.issuerRef"
     )
 
 

@@ -160,7 +160,7 @@ def _switch_changes(context: Context, follow: FollowSpec, report: FollowReport) 
     if follow.promote is Promotion.FORCE:
         action, description = ForceSwitch(), "promoting the cluster by force"
     elif follow.promote is None and report.is_own_switch:
-        action, description = WithdrawSwitch(report.switch_id), "withdrawing the request to switch"
+        action, description = WithdrawSwitch(report.switch_id), "cancelling the request to switch"
     elif (
         follow.promote is None
         or report.staged_steps  # the standby is being filled again
@@ -171,7 +171,7 @@ def _switch_changes(context: Context, follow: FollowSpec, report: FollowReport) 
     ):
         return
     else:
-        action, description = AskSwitch(follow.skips_hash), "asking the follower to switch"
+        action, description = AskSwitch(follow.skips_hash), "asking the replicator to switch"
     # A promotion can't be undone, so it must not rest on an outdated copy of the spec.
     yield Change(
         action=action, subject="switch", description=description, needs_recheck=True, is_routine=True

@@ -20,6 +20,7 @@ from kvoperator.cluster.lanes.follow.plan import (
     is_refused,
     previous_status,
 )
+from kvoperator.cluster.lanes.single_pod import why_stuck
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_patch, by_recreating
@@ -96,8 +97,8 @@ def summarize(context: Context, live: ObservedFollower) -> FollowSummary:
             status["syncTime"] = to_timestamp(_previous_sync_s(context))
     elif _has_promoted_volumes(context, live, report, old_condition):
         message = (
-            f"the volumes are from an earlier move, which ended at revision {report.switched_revision}. "
-            "Nothing is copied. To move again, use new volumes"
+            f"the volumes are from an earlier migration, which ended at revision {report.switched_revision}. "
+            "Nothing is copied. To migrate again, use new volumes"
         )
         diagnosis = _cannot_follow(context, Reason.NOT_EMPTY, message)
         status = {}
@@ -210,7 +211,7 @@ def _diagnose_without_report(context: Context, old_condition: Condition | None) 
     if old_condition is not None and old_condition.reason == Reason.NOT_EMPTY:
         return _Diagnosis(Phase.STOPPED, Reason.NOT_EMPTY, old_condition.message)
     if context.mode is Mode.HIBERNATED:
-        return _Diagnosis(Phase.STOPPED, Reason.HIBERNATED, "following goes on when the members run again")
+        return _Diagnosis(Phase.STOPPED, Reason.HIBERNATED, "replication resumes when the members run again")
     if "revision" not in old_status:
         return _Diagnosis(Phase.FILLING, Reason.PENDING, "waiting for the members")
     waiting = _Diagnosis(Phase.STOPPED, Reason.PENDING, "waiting for the members")
@@ -258,7 +259,9 @@ def _diagnose(context: Context, live: ObservedFollower, report: FollowReport) ->
         return _diagnose_forced_switch(context, report)
     if interruption := _interruption(context, live, report):
         if report.fence_id:
-            stopped = "the source may be stopped, so nobody takes writes until the follower goes on"
+            stopped = (
+                "the source may be fenced, so neither cluster accepts writes until the replicator resumes"
+            )
             interruption = _Diagnosis(
                 Phase.STOPPED, Reason.SWITCH_INTERRUPTED, f"{stopped}: {interruption.message}"
             )
@@ -273,7 +276,7 @@ def _diagnose(context: Context, live: ObservedFollower, report: FollowReport) ->
 
 def _cannot_follow(context: Context, reason: Reason, problem: str) -> _Diagnosis:
     remedy = by_patch(
-        context.observed, "To go on with the present data, remove spec.follow", {"follow": None}
+        context.observed, "To continue with the current data, remove spec.follow", {"follow": None}
     )
     return _Diagnosis(Phase.STOPPED, reason, problem).with_remedy(remedy)
 
@@ -287,9 +290,9 @@ def _diagnose_forced_switch(context: Context, report: FollowReport) -> _Diagnosi
     if not is_force_refused(context, report):
         return _Diagnosis(Phase.SWITCHING, Reason.SWITCHING, "promoting the cluster by force")
     message = (
-        "the promotion was refused: another cluster has stopped the source to take over, so both would take "
-        "writes. Remove spec.follow.promote, or any change of the spec tries again. If that cluster is gone "
-        "for good, lift the source's fence or shut the source down first"
+        "the promotion was refused: another cluster has fenced the source to take over, so both would take "
+        "writes. Remove spec.follow.promote, or the next change to the spec retries it. If that cluster is "
+        "gone for good, lift the source's fence or shut the source down first"
     )
     return _Diagnosis(Phase.STOPPED, Reason.SWITCH_REFUSED, message)
 
@@ -299,15 +302,15 @@ def _promotion_message(report: FollowReport, sync_time: str) -> str:
         f"at revision {report.switched_revision}, with the source's data of {sync_time or 'an unknown time'}"
     )
     if report.was_forced:
-        source = "may or may not be stopped" if report.fence_id else "was not stopped"
+        source = "may or may not be fenced" if report.fence_id else "was not fenced"
         return (
             f"promoted by force {data}. Later writes to the source are lost, and the source {source}. "
             "It is unknown whether another standby has taken over too"
         )
     return (
-        f"took over {data}, after a pause of {report.pause_ms} ms. The source's writes of keys were stopped "
-        "then. Shut it down: etcd, or a kvcluster below feature level 2, still renews leases and changes "
-        "users, and it is unknown whether clients are left there"
+        f"took over {data}, after a pause of {report.pause_ms} ms. The source was then fenced against "
+        "writes to keys. Shut it down: etcd, or a kvcluster below feature level 2, still renews leases and "
+        "changes users, and it is unknown whether clients are left there"
     )
 
 
@@ -315,10 +318,12 @@ def _diagnose_healthy(context: Context, follow: FollowSpec, report: FollowReport
     source = ", ".join(follow.endpoints)
     if report.stage is not Stage.FOLLOWING:
         later = ". The promotion must wait until the data is complete" if follow.promote else ""
-        return _Diagnosis(Phase.FILLING, Reason.FILLING, f"copying a snapshot of {source}{later}")
+        return _Diagnosis(
+            Phase.FILLING, Reason.FILLING, f"initial sync: copying a snapshot of {source}{later}"
+        )
     if follow.promote is not None and is_refused(context, report):
         message = (
-            f"the switch was refused: {report.refusal}. The cluster goes on following. To try again, remove "
+            f"the switch was refused: {report.refusal}. The cluster keeps following. To try again, remove "
             "spec.follow.promote and set it again"
         )
         return _Diagnosis(Phase.FOLLOWING, Reason.SWITCH_REFUSED, message)
@@ -327,8 +332,12 @@ def _diagnose_healthy(context: Context, follow: FollowSpec, report: FollowReport
         lagging = _Diagnosis(Phase.FOLLOWING, Reason.FOLLOW_LAGGING, message)
         return lagging.with_remedy(_force_remedy(context)) if follow.promote else lagging
     if follow.promote is not None or report.switch_id:
-        return _Diagnosis(Phase.SWITCHING, Reason.SWITCHING, "comparing both sides, and stopping the source")
-    writes = "go to the source" if follow.passes_on and not report.is_auth_enabled else "need the promotion"
+        return _Diagnosis(Phase.SWITCHING, Reason.SWITCHING, "comparing both sides, and fencing the source")
+    writes = (
+        "are forwarded to the source"
+        if follow.passes_on and not report.is_auth_enabled
+        else "are refused until the promotion"
+    )
     # `spares_probes`: the source's writes can be blocked without an alarm, which fails its health probes.
     probes = "" if report.spares_probes else _PROBE_WARNING
     return _Diagnosis(Phase.FOLLOWING, Reason.FOLLOWING, f"following {source}; writes {writes}{probes}")
@@ -380,11 +389,10 @@ def _pod_failure(context: Context, live: ObservedFollower) -> str:
     """What is wrong with the follower's objects, if waiting won't help."""
     name = follower_name(context.observed.name)
     if live.workload is not None and not is_own(context, live.workload):
-        return f"the operator needs the name of StatefulSet {name}, which it did not make"
+        return f"StatefulSet {name} already exists, and the operator did not create it"
     pod = live.life
     if (crash := pod.crash_loop(context.now_s - _CRASH_WINDOW_S)) is None:
-        why = pod.detail or f"see kubectl describe pod {name}-0 -n {context.observed.namespace}"
-        return f"{name}-0 doesn't {'stop' if pod.is_terminating else 'start'}: {why}" if pod.is_stuck else ""
+        return why_stuck(pod, f"{name}-0", context.observed.namespace)
     if crash.is_out_of_memory:
         return f"{name}-0 ran out of memory. Raise spec.follow.resources"
     return f"{name}-0 exited with {crash.code}: {crash.last_line.removeprefix('Error: ')}".strip(": ")

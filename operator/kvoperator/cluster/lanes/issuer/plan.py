@@ -134,7 +134,7 @@ def _name_conflict(context: Context, existing: IssuerObjects) -> str:
     for kind, objects in (("Certificate", existing.certificates), ("Secret", existing.secrets)):
         for name, obj in objects.items():
             if not labels.items() <= (obj["metadata"].get("labels") or {}).items():
-                message = f"the operator needs the name of {kind} {name}, which it did not make"
+                message = f"{kind} {name} already exists, and the operator did not create it"
                 return f"{message}. Rename the cluster or that {kind}"
     return ""
 

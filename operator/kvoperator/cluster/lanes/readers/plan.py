@@ -132,7 +132,7 @@ class Readers:
         if self.replicas:
             yield from single_pod.correction(self._manifest(), self.workload)
         elif self.workload is not None:
-            yield from single_pod.deletion(self.workload, "no reader is to run")
+            yield from single_pod.deletion(self.workload, "no readers should run")
         yield from self._removals()
         for pod in self.pods.values():
             if why := self._why_replaced(pod):
@@ -189,7 +189,7 @@ class Readers:
             return "its node is lost" if pod.is_node_lost and is_removed else ""
         if not pod.is_selected:
             return "it has lost its labels"
-        return "no reader is to run" if pod.is_orphan and not self.replicas else ""
+        return "no readers should run" if pod.is_orphan and not self.replicas else ""
 
     def _why_replaced(self, pod: ObservedPod) -> str:
         if pod.is_terminating or not pod.is_selected or pod.ordinal >= self.replicas:

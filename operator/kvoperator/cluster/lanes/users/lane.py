@@ -88,7 +88,7 @@ async def _admit(action: plan.AdmitUsers, context: Context, tools: Tools) -> Seq
     }
     live = await read_wishes(context, tools, namespaces, live_labels=True, live_kvusers=True)
     if live.unread or Withdrawal(context, tools, roles).excess(live):
-        raise KubeConflictError("a KVUser or a grant has just been withdrawn", code=409)
+        raise KubeConflictError("a KVUser or a grant has just been revoked", code=409)
     async with await cluster_accounts(context, tools) as accounts:
         for change in action.changes:
             await _known(context, tools).change(accounts, change)

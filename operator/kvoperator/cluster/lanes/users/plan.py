@@ -41,7 +41,7 @@ __all__ = [
     "unread_tenants",
 ]
 
-_ALL_MATCH: Final = "each user that the operator has made has its KVUser"
+_ALL_MATCH: Final = "every user that the operator created has a KVUser"
 _MAX_NAMED: Final = 20
 _RETRY_S: Final = 2.0
 _OPEN_SERVICE_DELAY_S: Final = 0.1
@@ -156,7 +156,7 @@ def _admit(context: Context, roles: Collection[str]) -> tuple[Change[AdmitUsers]
         Change(
             action=action,
             subject="awaited roles",
-            description="letting the users in",
+            description="admitting the users",
             needs_recheck=False,
         ),
     )
@@ -220,14 +220,15 @@ def _report_excess(context: Context, outcome: Outcome) -> Proposal[AdmitUsers]:
     else:
         reason = Reason.USERS_NOT_CHECKED
         message = (
-            f"these users still have more than their KVUsers or grants allow: {_names(outcome.too_wide)}"
+            "these users still have more access than their KVUsers or grants allow: "
+            f"{_names(outcome.too_wide)}"
         )
     conditions = _conditions(context, reason, message + (outcome.error and f" ({outcome.error})"))
     before = context.observed.status
     if not before.holds(
         ConditionType.READY
     ):  # a cluster that wakes or is restored becomes Ready only afterwards
-        return Proposal(conditions=conditions, waits_for="withdrawn access to end")
+        return Proposal(conditions=conditions, waits_for="pending revocations")
     # One failed call is routine, so omit UsersMatch for now, and set it to False only in the next pass. A
     # cluster without an auth Secret must keep the condition, because `plan_without_members` relies on it to
     # know that the cluster has accounts.

@@ -210,7 +210,7 @@ class Withdrawal:
     def _note_failure(self, error: Exception) -> None:
         self._error = str(error)
         logger.warning(
-            "can't withdraw access; will retry", extra={"cluster": "/".join(self._key), "error": self._error}
+            "can't revoke access; will retry", extra={"cluster": "/".join(self._key), "error": self._error}
         )
 
     async def _announce(self, excess: dict[Identity, auth.Permissions | None]) -> None:

@@ -117,9 +117,9 @@ def _content(claim: ObservedClaim, owner: Owner) -> tuple[Content, str]:
     if claim.cluster_id is not None:
         return Content.DATA, f"it has data of cluster {hex_id(claim.cluster_id)}"
     if claim.forced_member:
-        return Content.DATA, f"a recovery from {claim.forced_member} has given it up"
+        return Content.DATA, f"a recovery from {claim.forced_member} has abandoned it"
     if owner is Owner.UNKNOWN:
-        return Content.UNKNOWN, "it has none of the operator's marks"
+        return Content.UNKNOWN, "it has none of the operator's labels or annotations"
     if claim.is_unprovisioned:
         return Content.NOTHING, "it never got a volume"
     if owner is Owner.OWN:

@@ -86,7 +86,7 @@ def peer_port_problem(spec: ClusterSpec, observed: Observed) -> str:
         return "Istio's ambient mode tunnels past NetworkPolicies for ports. Set spec.tls"
     opening_policies = _names(policy for policy in observed.policies if policy.opens_peer_port)
     if opening_policies:
-        return f"port {names.PEER_PORT} is opened to others than members by {opening_policies}"
+        return f"port {names.PEER_PORT} is opened to non-members by {opening_policies}"
     if wanted_policy(spec, observed) or any(p.limits_ingress and p.selects_all for p in observed.policies):
         return ""
     return f"set spec.networkPolicy.{'allowedClients' if spec.closes_peer_port else 'enabled'}"

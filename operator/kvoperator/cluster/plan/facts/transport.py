@@ -71,7 +71,7 @@ def next_transport(spec: ClusterSpec, observed: Observed, now_s: float) -> Trans
     overlap_s = spec.tls.overlap_s if spec.tls is not None else DEFAULT_OVERLAP_S
     if _is_overlapping(clients, client) and not _pods_exist_since(observed, now_s - overlap_s):
         client, peer = clients[-1], peers[-1]
-        pending = f"changing TLS: serving clients the old and the new way for {overlap_s} s"
+        pending = f"changing TLS: serving clients with both the old and the new settings for {overlap_s} s"
     # A pod can't start without its Secrets.
     needed_secrets = {wanted.client.secret, wanted.client.operator_secret, wanted.peer.secret}
     needed_secrets -= {name for port in (*clients, *peers) for name in (port.secret, port.operator_secret)}
@@ -113,7 +113,8 @@ def _needs_upgrade(spec: ClusterSpec, observed: Observed, *ports: PortTls) -> bo
         return False
     if is_version_0_1(node_image(spec.image, (observed.status.images or observed.default_images).node)):
         requirement = (
-            "left as it was until spec.version is 0.2.0 or later: older members can't serve both ways"
+            "left as it was until spec.version is 0.2.0 or later: older members can't serve with both "
+            "settings at once"
         )
         raise SpecError("spec.tls", None, requirement)
     # Until an upgrade is done, pods may get the old image, whatever the spec says.

@@ -115,7 +115,7 @@ def _mark_or_stop(context: Context, stopping: Decision | None) -> Decision | Non
         action = home_mark(claim, ELSEWHERE)
         is_deferred = (stopping and stopping.action) or context.is_backing_off(action)
         if not context.volume(claim).is_copied and (must_annotate_first or not is_deferred):
-            return act(action, f"marking volume claim {claim.name}")
+            return act(action, f"annotating PVC {claim.name}")
     return stopping
 
 
@@ -144,9 +144,7 @@ def _refuse_late_volumes(context: Context) -> Decision | None:
     observed = context.observed
     for claim in observed.claims:
         if observed.workload is None and context.volume(claim).is_copied:
-            problem = (
-                f"volume claim {claim.name} is a copy from another cluster, and this one has its own data"
-            )
+            problem = f"PVC {claim.name} is a copy from another cluster, and this one has its own data"
             remedy = by_deleting(observed, "To delete the copy", f"pvc {claim.name}")
             return wait(problem, remedy, reason=Reason.FOREIGN_VOLUME)
     return None
@@ -225,7 +223,7 @@ def _start(context: Context, claim: ObservedClaim) -> Decision:
         if _may_be_restoring(context, pod):
             problem = f"waiting for pod {pod.name}, which may be restoring its volume"
             remedy = by_deleting(
-                observed, "To go on without that", f"pod {pod.name}", Outcome.MAY_LOSE_WRITES
+                observed, "To continue without waiting", f"pod {pod.name}", Outcome.MAY_LOSE_WRITES
             )
             return wait(problem, remedy, reason=_REASON)
         if pod.detached_member != name or pod.is_terminating:
@@ -251,7 +249,7 @@ def _continue_alone(context: Context, claim: ObservedClaim) -> Decision:
         names.ANNOTATION_FORCED_MEMBER: "",  # the original may have been in a recovery
     }
     action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
-    return act(action, f"{name} has founded cluster {membership.cluster_id:x}", reason=_REASON)
+    return act(action, f"{name} has bootstrapped cluster {membership.cluster_id:x}", reason=_REASON)
 
 
 def _wait_for_member(context: Context, ordinal: int) -> Decision:
@@ -301,4 +299,4 @@ def _finish(context: Context, kept_claim: ObservedClaim) -> Decision:
     restart = continue_operation(
         context, OperationType.ROLLOUT, kept_claim.ordinal, Step.RESTART_POD, member_id=kept_claim.member_id
     )
-    return act(action, f"taking over volume claim {kept_claim.name}", reason=_REASON, operation=restart)
+    return act(action, f"taking over PVC {kept_claim.name}", reason=_REASON, operation=restart)

@@ -64,7 +64,7 @@ def record_cluster_id(context: Context) -> Decision | None:
     if membership is not None and (context.mode is not Mode.FOUNDING or (founder and founder.has_started)):
         return Decision(
             reason=Reason.BOOTSTRAPPING,
-            message=f"cluster {membership.cluster_id:x} was founded",
+            message=f"cluster {membership.cluster_id:x} was bootstrapped",
             cluster_id=membership.cluster_id,
             requeue_after_s=REQUEUE_ACTED_S,
         )
@@ -135,7 +135,7 @@ def discard_unused_claims(context: Context) -> Decision | None:
     They were made from an earlier spec.
     """
     observed = context.observed
-    why = "it never got a volume, and is made again from the spec"
+    why = "it never got a volume, and is recreated from the spec"
     unused_claims = with_content(Content.NOTHING, observed.claims, observed)
     others = (context.volume(claim) for claim in observed.claims if claim not in unused_claims)
     if observed.workload or former_id(observed) or not all(volume.is_fresh for volume in others):

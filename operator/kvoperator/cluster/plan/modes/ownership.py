@@ -86,7 +86,7 @@ def _adopt_next(observed: Observed, former_cluster: str) -> Decision | None:
                 annotations={},
                 adopted_from=former_cluster,
             )
-            return act(action, f"taking over volume claim {claim.name}")
+            return act(action, f"taking over PVC {claim.name}")
     return None
 
 
@@ -164,7 +164,7 @@ def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Deci
     claims = " ".join(claim.name for claim in leftover_claims)
     # An unbound claim may still get data, for example from a backup that is being restored.
     is_unbound = all(claim.phase == "Pending" and claim.cluster_id is None for claim in leftover_claims)
-    what = f"volume claims that are not bound to a volume: {claims}" if is_unbound else f"data in {claims}"
+    what = f"PVCs that are not bound to a volume: {claims}" if is_unbound else f"data in {claims}"
     # Operators of version 0.1.0 didn't record a claim's home (its namespace and cluster), so these may be
     # copies.
     may_be_copied = not is_unbound and all(

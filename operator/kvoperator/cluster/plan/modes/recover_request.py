@@ -98,7 +98,7 @@ def _risk_of_choice(context: Context, ordinal: int, *, was_given_up: bool) -> st
             "that if this member runs on one of these nodes"
         )
     elif pod is not None and pod.is_node_lost:
-        problem = "its node doesn't report. Start that node, or choose a member that answers"
+        problem = "its node is unreachable. Start that node, or choose a member that answers"
     elif was_given_up:
         # An abandoned member refuses to start until it is chosen, so it isn't expected to answer.
         return ""
@@ -185,7 +185,7 @@ def _applied_text(context: Context) -> str:
 
 def how_to_keep_volume(context: Context, ordinal: int) -> str:
     return (
-        f"The volume claim of {context.pod_name(ordinal)} was deleted, so its data will disappear with the "
+        f"The PVC of {context.pod_name(ordinal)} was deleted, so its data will disappear with the "
         "pod. To keep the data, set the reclaim policy of its PersistentVolume to Retain"
     )
 

@@ -113,7 +113,7 @@ def recover(context: Context) -> Decision:
     if operation.step is not Step.RESTART_POD:
         if _has_quorum_of_several(context.view.membership):
             ending = _mark_abandoned_claims(context, "") or _step_done(
-                "a quorum answers, so no member is given up"
+                "a quorum answers, so no member is abandoned"
             )
             return replace(ending, operation=None)
         if has_lost_volume(context, operation):
@@ -170,8 +170,8 @@ def _mark_abandoned_claims(context: Context, chosen: str) -> Decision | None:
             action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
             if context.is_backing_off(action):
                 problem = f"something refuses or undoes the annotation {ANNOTATION_FORCED_MEMBER}"
-                return wait(f"waiting for volume claim {claim.name}: {problem}", reason=_REASON)
-            return act(action, f"marking volume claim {claim.name}", reason=_REASON)
+                return wait(f"waiting for PVC {claim.name}: {problem}", reason=_REASON)
+            return act(action, f"annotating PVC {claim.name}", reason=_REASON)
     return None
 
 

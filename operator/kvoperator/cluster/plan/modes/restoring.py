@@ -128,9 +128,9 @@ def _abort_reason(context: Context) -> str:
     A pod on a lost node neither serves nor stops. Aborting lets the other members serve again.
     """
     if any(claim.is_terminating for claim in context.observed.claims):
-        return "a volume claim was deleted"
+        return "a PVC was deleted"
     lost = [pod.name for pod in context.observed.pods if pod.is_node_lost]
-    return f"the node of {lost[0]} doesn't report" if lost else ""
+    return f"the node of {lost[0]} is unreachable" if lost else ""
 
 
 def _timeout_message(context: Context, progress: Progress) -> str:
@@ -207,7 +207,7 @@ def _swap(context: Context, progress: Progress) -> Decision:
     # Once the restored member answers, it accepts writes. So go on even if its claim was deleted: only
     # replication to new members can save those writes.
     if first.is_terminating and not serves_restored_data:
-        return wait(f"volume claim {first.name} was deleted, so the other volumes are kept")
+        return wait(f"PVC {first.name} was deleted, so the other volumes are kept")
     if decision := _run_pods(context, 1, Phase.SWAPPING):
         return decision
     if not serves_restored_data or (member := view.by_ordinal.get(0)) is None:

@@ -30,7 +30,7 @@ def certificate_conditions(inspection: Inspection | None, generation: int) -> tu
     valid = condition_from(
         ConditionType.CERTIFICATES_VALID,
         (finding for finding in inspection.findings if not finding.is_early_warning),
-        "the certificates have the right names, authorities, usages and keys",
+        "the certificates have the right names, CAs, usages and keys",
     )
     if not inspection.expiries_s:
         return (valid,)

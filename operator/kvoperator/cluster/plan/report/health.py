@@ -63,7 +63,7 @@ def health_of(
     if refusal:
         if context.observed.workload is None and context.observed.pods:
             refusal += (
-                ". Without the StatefulSet, no pod comes back. If an edit has caused this, take it back"
+                ". Without the StatefulSet, no pod comes back. If a change to the spec caused this, revert it"
             )
         known_cause = Diagnosis(Reason.REFUSED, refusal)
         degraded = True, known_cause
@@ -146,7 +146,7 @@ def _paused_and_hibernated(
         yield ConditionType.HIBERNATED, (True, decision.diagnosis)
     elif context.spec.is_hibernated:
         name = pod_to_keep(context.observed, context.view)
-        why = name and f"the volume claim of {name} was deleted, so its data would be lost with the pod"
+        why = name and f"the PVC of {name} was deleted, so its data would be lost with the pod"
         yield ConditionType.HIBERNATED, (False, Diagnosis(Reason.HIBERNATING, why or decision.message))
 
 

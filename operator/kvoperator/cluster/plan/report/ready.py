@@ -196,7 +196,7 @@ def _member_causes(context: Context, calm_reason: str | None) -> Iterator[Diagno
     for pod in sorted(pods, key=lambda pod: not (pod.is_stuck or pod.is_node_lost)):
         exit_message = pod.last_exit.last_line if pod.last_exit and not pod.is_ready else ""
         if pod.is_node_lost:
-            yield Diagnosis(Reason.NODE_LOST, f"{pod.name}: its node doesn't report")
+            yield Diagnosis(Reason.NODE_LOST, f"{pod.name}: its node is unreachable")
         elif ReasonCode.MEMORY_TOO_SMALL.numbers_in(exit_message) is not None:
             yield Diagnosis(Reason.MEMORY_TOO_SMALL, f"{pod.name}: {exit_message}")
         elif not (pod.is_running or pod.is_terminating) and (cause := _pod_cause(pod, context.now_s)):

@@ -49,7 +49,7 @@ def restore_diagnosis(context: Context, decision: Decision) -> Diagnosis:
     if not progress.request:
         way_out, outcome = "restore onto a new volume", Outcome.RESTORES_BACKUP
     elif len(old_claims) >= max(context.spec.replicas - 1, 2) and not has_answered:
-        way_out, outcome = "go back to the data on the other volumes", Outcome.MAY_LOSE_WRITES
+        way_out, outcome = "roll back to the data on the other volumes", Outcome.MAY_LOSE_WRITES
     else:
         message = f"{decision.message}. If {name} can't come back, restore a new cluster from the archive"
         return Diagnosis(Reason.RESTORE_FAILED, message, decision.remedies)
@@ -91,7 +91,7 @@ def restore_section(context: Context) -> Mapping[str, Any]:
         error = shortened(f"the request is refused: {why}", MAX_MESSAGE_LENGTH)
         return _section(Phase.FAILED, {"error": error}, short_hash(text))
     if _is_unfinished(previous):
-        return _section(Phase.FAILED, {"error": "the first volume claim is gone"}, previous.get("request"))
+        return _section(Phase.FAILED, {"error": "the first PVC is gone"}, previous.get("request"))
     return _bootstrap_section(observed, previous)
 
 

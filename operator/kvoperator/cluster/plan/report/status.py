@@ -245,7 +245,7 @@ def _peers_protected(context: Context) -> ConditionState:
     if tls is not None and context.observed.shares_authority:
         message = (
             f"any client's certificate opens the peer port, because {tls.client_secret} and "
-            f"{tls.peer_secret} have the same authority. Use two authorities, or set "
+            f"{tls.peer_secret} have the same CA. Use two CAs, or set "
             "spec.tls.peer.hostName to a DNS name that only peers have"
         )
         return False, Diagnosis(Reason.SHARED_AUTHORITY, message)

@@ -145,13 +145,12 @@ def _claim_problem(context: Context, action: DeleteClaim) -> Decision | None:
         ordinal = context.view.ordinal(claim.member_id)
         if ordinal != claim.ordinal:
             return wait(
-                f"volume claim {claim.name} is marked with member {hex_id(member_id or 0)}, which runs "
-                "elsewhere",
+                f"PVC {claim.name} is annotated with member {hex_id(member_id or 0)}, which runs elsewhere",
                 by_deleting(context.observed, "If its data is not needed", f"pvc {claim.name}"),
             )
     member = context.view.by_ordinal.get(claim.ordinal)
     if member is not None and member.has_started:
-        return wait(f"volume claim {claim.name} can't be deleted: member {hex_id(member.id)} needs it")
+        return wait(f"PVC {claim.name} can't be deleted: member {hex_id(member.id)} needs it")
     return None
 
 
@@ -159,6 +158,4 @@ def _pod_problem(context: Context, action: DeletePod) -> Decision | None:
     pod = next(pod for pod in context.observed.pods if pod.uid == action.uid)
     if context.mode is Mode.RECOVERING or not holds_deleted_volume(context.observed, context.view, pod):
         return None
-    return wait(
-        f"pod {pod.name} can't be restarted: its volume claim was deleted, and would disappear with the pod"
-    )
+    return wait(f"pod {pod.name} can't be restarted: its PVC was deleted, and would disappear with the pod")

@@ -84,7 +84,7 @@ def mark_claims(context: Context) -> Decision | None:
                 },
             )
             if not context.is_backing_off(action):
-                return act(action, f"marking volume claim {claim.name}")
+                return act(action, f"annotating PVC {claim.name}")
     return None
 
 
@@ -96,7 +96,7 @@ def mark_standby(context: Context) -> Decision | None:
     for claim in context.own_claims:
         action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
         if not (claim.has_followed or context.is_backing_off(action)):
-            return act(action, f"marking volume claim {claim.name}")
+            return act(action, f"annotating PVC {claim.name}")
     return None
 
 
@@ -120,5 +120,5 @@ def mark_homes(context: Context) -> Decision | None:
             context.volume(claim).home is not Home.HERE and claim.member_id in context.view.member_ids
         )
         if is_unmarked and not context.is_backing_off(action := home_mark(claim, home)):
-            return act(action, f"marking volume claim {claim.name}")
+            return act(action, f"annotating PVC {claim.name}")
     return None

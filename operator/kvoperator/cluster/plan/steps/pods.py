@@ -70,7 +70,7 @@ def restartable(context: Context) -> list[ObservedPod]:
 
 def wait_for_pods(context: Context, pods: Sequence[ObservedPod], reason: Reason) -> Decision:
     """Wait until the pods have stopped. Only a person can confirm that for a pod on a lost node."""
-    remaining = (pod.name + (" (its node doesn't report)" if pod.is_node_lost else "") for pod in pods)
+    remaining = (pod.name + (" (its node is unreachable)" if pod.is_node_lost else "") for pod in pods)
     message = f"waiting for pods to stop: {', '.join(remaining)}"
     if lost := " ".join(pod.name for pod in pods if pod.is_node_lost):
         remedy = by_deleting(context.observed, "If the node is switched off", f"pod {lost} --force")

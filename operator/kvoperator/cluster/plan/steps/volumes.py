@@ -33,21 +33,23 @@ def delete_volume(context: Context, claim: ObservedClaim, why: str, reason: Reas
     observed = context.observed
     if claim.is_terminating:
         message = (
-            f"waiting for volume claim {claim.name} to be deleted. To see which pods still use it: "
+            f"waiting for PVC {claim.name} to be deleted. To see which pods still use it: "
             f"kubectl describe pvc {claim.name} -n {observed.namespace}"
         )
         return wait(message, reason=reason)
     # A request to detach a copied cluster permits deleting its other volumes, although they are still marked
     # as the original cluster's.
     if not context.volume(claim).may_be_deleted and context.mode is not Mode.COPY:
-        problem = f"volume claim {claim.name} is in the way, and is not marked as this cluster's"
+        problem = (
+            f"PVC {claim.name} is in the way, and no label or annotation shows that it is this cluster's"
+        )
         remedy = by_deleting(observed, "If its data is not needed", f"pvc {claim.name}")
         return wait(problem, remedy, reason=Reason.FOREIGN_VOLUME)
     # Without a healthy quorum, this volume may still be needed for a recovery. Modes that rebuild the cluster
     # from one member have their own check in `start_again`: that member must be serving.
     if context.mode is Mode.SERVING and not has_quorum(context.view.voter_ids, context.view.healthy_ids):
-        return wait(f"volume claim {claim.name} is kept until most voters are healthy", reason=reason)
-    return act(deletion_of(claim, why), f"deleting volume claim {claim.name}", reason=reason)
+        return wait(f"PVC {claim.name} is kept until most voters are healthy", reason=reason)
+    return act(deletion_of(claim, why), f"deleting PVC {claim.name}", reason=reason)
 
 
 def discard_volume(context: Context, ordinal: int, operation: Operation) -> Decision | None:

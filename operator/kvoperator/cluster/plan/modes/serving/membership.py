@@ -236,7 +236,7 @@ def _remove_old_volume(context: Context, ordinal: int, operation: Operation) -> 
     decision = delete_volume(context, claim, why_unused(context, claim), Reason.SCALING_OUT)
     if decision.action is not None and _is_retained(context, claim):
         decision = wait(
-            f"volume claim {claim.name} was kept when its member was removed (storage.retention.whenScaled)",
+            f"PVC {claim.name} was kept when its member was removed (storage.retention.whenScaled)",
             by_deleting(context.observed, "To delete it and scale out", f"pvc {claim.name}"),
             reason=Reason.RETAINED_VOLUME,
         )

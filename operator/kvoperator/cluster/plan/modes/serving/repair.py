@@ -54,7 +54,7 @@ def _member_fault(context: Context, ordinal: int, member: MemberView) -> Fault |
     claim, pod = context.observed.claim(ordinal), context.observed.pod(ordinal)
     is_healthy = context.view.health(member) is Health.HEALTHY
     if claim is not None and claim.is_terminating and member.has_started:
-        why = f"its volume claim {claim.name} was deleted, and will disappear when the pod restarts"
+        why = f"its PVC {claim.name} was deleted, and will disappear when the pod restarts"
         return Fault(ordinal=ordinal, why=why, still_serves=is_healthy)
     # A member that answers is alive, no matter what the pod's status says.
     if is_healthy:

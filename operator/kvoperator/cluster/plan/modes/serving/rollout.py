@@ -105,5 +105,5 @@ def hold_restarts(context: Context) -> Decision | None:
             f"no member is restarted, because {inspection.faults[0].message}", reason=Reason.CERTIFICATES
         )
     if inspection.awaited:
-        return wait(f"no member is restarted before Secret {inspection.awaited[0]} is filled")
+        return wait(f"no member is restarted before Secret {inspection.awaited[0]} has its certificate")
     return None

@@ -159,7 +159,7 @@ def _check_version(context: Context, upgrade: Upgrade) -> Decision | None:
         message = f"{_upgrade_text(upgrade)} waits for the cluster's feature level"
         return wait(message, _how_to_force(context, upgrade), reason=Reason.UPGRADING)
     if problem := why_too_old(version_of(upgrade.new_image), level):
-        problem += ". To go back that far, restore a snapshot from before the upgrade into a new cluster"
+        problem += ". To downgrade that far, restore a snapshot from before the upgrade into a new cluster"
         return _enter_phase(context, replace(upgrade, phase=UpgradePhase.REFUSED, message=problem))
     return None
 
@@ -268,7 +268,7 @@ def _status_decision(context: Context, upgrade: Upgrade) -> Decision:
 
 def _how_to_force(context: Context, upgrade: Upgrade) -> Remedy:
     spec = {"upgrade": {"forceVersion": version_of(upgrade.new_image)}}
-    return by_patch(context.observed, "To go on without checks", spec)
+    return by_patch(context.observed, "To continue without checks", spec)
 
 
 def _upgrade_text(upgrade: Upgrade) -> str:

@@ -48,7 +48,7 @@ __all__ = [
 
 def member_goal(spec: ClusterSpec, observed: Observed, view: ClusterView, storage: StorageGoal) -> MemberGoal:
     """All that scaling and replacing need to know of storage."""
-    edit = "the edit of spec.storage, which you can take back"
+    edit = "the change to spec.storage, which you can revert"
     unstarted = (n for n, member in view.by_ordinal.items() if storage.method and not member.has_started)
     notes = dict.fromkeys(unstarted, f", whose volume follows {edit}")
     stale = (claim.ordinal for claim in observed.claims if _is_stale_unbound_claim(claim, observed))
@@ -161,7 +161,7 @@ def run_trial(context: Context) -> Decision | None:
     if desired_job is None or context.storage.awaits_rollout:
         return None
     name = desired_job["metadata"]["name"]
-    message = f"Job {name} tries a volume as in spec.storage, before members are replaced"
+    message = f"Job {name} tests a volume with the settings of spec.storage before members are replaced"
     if trial is None:
         return act(
             CreateJob(manifest=desired_job, why=message), message, reason=Reason.RESIZING, operation=None
@@ -169,7 +169,7 @@ def run_trial(context: Context) -> Decision | None:
     if trial.has_passed and trial.may_choose_zone:
         problem = (
             "the storage class may put a new volume into a zone that has no node for its member. Choose a "
-            "class with volumeBindingMode: WaitForFirstConsumer, or take back the edit of spec.storage"
+            "class with volumeBindingMode: WaitForFirstConsumer, or revert the change to spec.storage"
         )
         purpose = "If its volumes work in all zones, replace each member yourself, beginning with this one"
         remedy = by_request(
@@ -201,7 +201,7 @@ def check_resource_quotas(context: Context) -> Decision | None:
         if growth[resource] > max(room, 0):
             problem = (
                 f"the new volumes would exceed {resource} of ResourceQuota {name} by "
-                f"{quantity_text(growth[resource] - room)}. Take back the edit of spec.storage, or raise the "
+                f"{quantity_text(growth[resource] - room)}. Revert the change to spec.storage, or raise the "
                 f"quota: kubectl edit resourcequota {name} -n {context.observed.namespace}"
             )
             return _stop(Reason.QUOTA_EXCEEDED, problem)

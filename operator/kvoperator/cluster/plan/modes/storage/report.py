@@ -42,9 +42,9 @@ def _diagnose(context: Context, decision: Decision) -> Diagnosis:
         return refusal
     for claim in context.own_claims:
         if claim.is_terminating:
-            return Diagnosis(Reason.TERMINATING, f"volume claim {claim.name} is being deleted")
+            return Diagnosis(Reason.TERMINATING, f"PVC {claim.name} is being deleted")
         if claim.phase != "Bound":
-            message = f"volume claim {claim.name} is {claim.phase}" + (claim.warning and f": {claim.warning}")
+            message = f"PVC {claim.name} is {claim.phase}" + (claim.warning and f": {claim.warning}")
             unbound = Reason.LOST if claim.phase == "Lost" else Reason.PENDING
             failure = (
                 Reason.STORAGE_CLASS_MISSING
@@ -69,9 +69,7 @@ def _diagnose_missing_pod(context: Context) -> Diagnosis | None:
 def _diagnose_sizes(context: Context) -> Diagnosis:
     spec, storage, used = context.spec, context.storage, context.used_claims
     if outdated_names := [claim.name for claim in used if claim.ordinal in storage.outdated]:
-        return Diagnosis(
-            Reason.RESIZING, f"these volume claims will be replaced: {', '.join(outdated_names)}"
-        )
+        return Diagnosis(Reason.RESIZING, f"these PVCs will be replaced: {', '.join(outdated_names)}")
     for claim in used:
         if storage.changes[claim.ordinal].treatment is VolumeAction.GROW:
             return _diagnose_growth(context, claim)
@@ -127,7 +125,7 @@ def _diagnose_growth(context: Context, claim: ObservedClaim) -> Diagnosis:
     desired_size = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
     if not (problem := _why_stuck(context, claim)):
         detail = claim.warning and f"; the driver tries again after: {claim.warning}"
-        return Diagnosis(Reason.RESIZING, f"volume claim {claim.name} is growing to {desired_size}{detail}")
+        return Diagnosis(Reason.RESIZING, f"PVC {claim.name} is growing to {desired_size}{detail}")
     size = quantity_text(claim.granted_bytes)
     remedies = []
     is_unexpandable = means_not_expandable(claim.resize_refusal)
@@ -142,7 +140,7 @@ def _diagnose_growth(context: Context, claim: ObservedClaim) -> Diagnosis:
         if (spec.config.quota_bytes or 0) > claim.granted_bytes:
             patch["config"] = {"quota": size}  # a larger quota would make the spec invalid
         remedies.append(by_patch(observed, "To keep the present size", patch))
-    problem = f"volume claim {claim.name} can't grow from {size} to {desired_size}: {problem}"
+    problem = f"PVC {claim.name} can't grow from {size} to {desired_size}: {problem}"
     return advise(Reason.RESIZE_FAILED, problem, *remedies)
 
 

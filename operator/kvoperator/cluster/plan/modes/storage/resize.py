@@ -27,7 +27,7 @@ def replace_template(context: Context) -> Decision | None:
     )
     if workload.claim_metadata != context.spec.common_metadata:
         return act(action, "new volumes will have the keys of spec.commonMetadata")
-    return act(action, "new volumes will be as spec.storage says", reason=Reason.RESIZING)
+    return act(action, "new volumes will match spec.storage", reason=Reason.RESIZING)
 
 
 def resize_volumes(context: Context) -> Decision | None:
@@ -44,5 +44,5 @@ def resize_volumes(context: Context) -> Decision | None:
             size = spec.storage_size if size_bytes == spec.storage_bytes else quantity_text(size_bytes)
             action = ResizeClaim(name=claim.name, uid=claim.uid, size=size)
             if not context.is_backing_off(action):
-                return act(action, f"resizing volume claim {claim.name}", reason=Reason.RESIZING)
+                return act(action, f"resizing PVC {claim.name}", reason=Reason.RESIZING)
     return None
