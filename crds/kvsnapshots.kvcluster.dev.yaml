@@ -205,7 +205,7 @@ spec:
                       description: How to compress the file. The default is None.
                 resources:
                   type: object
-                  description: Resources of the pod's container. By default, they follow from those of the members.
+                  description: Resources of the pod's container. By default, they are derived from those of the members.
                   properties:
                     requests:
                       type: object
@@ -281,7 +281,7 @@ spec:
                   type: object
                   description: The finished file.
                   properties:
-                    uri: {type: string, description: 'Where the file is, such as s3://bucket/key or pvc://claim/path.'}
+                    uri: {type: string, description: 'Where the file is, such as s3://bucket/key or pvc://name/path.'}
                     bytes: {type: integer, format: int64, description: Size of the file in bytes.}
                     sha256:
                       type: string

@@ -166,7 +166,7 @@ spec:
                               isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
                               && quantity(string(self)).isLessThan(quantity('1Ei'))
                             message: maxBytesPerSecond must be a quantity of at least one byte, such as 10Mi
-                      reportOnly: {type: boolean, description: Refuse and delay nothing.}
+                      reportOnly: {type: boolean, description: Only report usage; don't refuse or delay writes.}
                 login:
                   type: string
                   enum: [Password, Certificate]
@@ -279,14 +279,14 @@ spec:
               description: What the operator has found and done.
               properties:
                 observedGeneration: {type: integer, format: int64, description: The generation that the status describes.}
-                settledGeneration: {type: integer, format: int64, description: "The last generation that has gone through, as for a KVCluster."}
+                settledGeneration: {type: integer, format: int64, description: "The last generation that was rolled out, as for a KVCluster."}
                 olderProblem: {type: string, description: "Ready's reason before the last edit, as for a KVCluster."}
                 username: {type: string, description: The user's name in the cluster.}
                 secretName: {type: string, description: Name of the Secret with the credentials.}
                 secretUID: {type: string, description: The uid of that Secret.}
                 prefix: {type: string, description: The last KVCLUSTER_PREFIX in that Secret.}
                 receiptsUnder: {type: string, description: The last KVCLUSTER_RECEIPTS_UNDER in that Secret.}
-                cluster: {type: string, description: The KVCluster that the Secret leads to.}
+                cluster: {type: string, description: The KVCluster that the Secret points to.}
                 clusterID: {type: string, description: ID of the cluster in which the operator has created the user.}
                 quotaUsed: {type: string, description: "How full the fullest quota of its grant or spec is, in steps of 10%."}
                 lastPasswordReset:

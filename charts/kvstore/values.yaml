@@ -5,7 +5,7 @@ nameOverride: ""
 fullnameOverride: ""
 
 replicaCount: 3 # 1, 3, 5 or 7
-readers: 0 # further members that serve reads and watches, and never vote
+readers: 0 # read replicas, which serve reads and watches, and never vote
 
 persistence:
   size: 10Gi # of each member's volume

@@ -171,7 +171,7 @@ def requests() -> Iterator[Panel]:
         "Failed requests",
         "reqps",
         (rate(handled, "grpc_code", unary, f'grpc_code=~"{FAULTS}"'), "$grpc_code"),
-        about="Mistakes of clients, such as a wrong password, are left out.",
+        about="Client errors, such as a wrong password, are left out.",
     )
     yield chart(
         "Watches",
@@ -217,7 +217,7 @@ def readers() -> Iterator[Panel]:
         about="Up to a second is normal. At 5 s, a reader leaves the client Service.",
     ).no_value("no readers")
     yield chart(
-        "Log entries that readers lack",
+        "Reader lag in log entries",
         "short",
         (f"max by (To) ({of('kvnode_reader_lag_entries')})", "member $To"),
         about="As the leader sees it, so it includes readers that are down. status.readers has their IDs.",
@@ -272,7 +272,9 @@ def backups() -> Iterator[Panel]:
         empty="none",
     ).thresholds(steps("red", (-3600, "text")))
     yield age(
-        "Age of the last proof", "last_proof_seconds", "A proof restores the backup and checks its hash."
+        "Age of the last verification",
+        "last_proof_seconds",
+        "A verification restores the backup and checks its hash.",
     )
     yield age("Restorable for the last", "earliest_seconds", "The age of the oldest state that is kept.")
     yield number(
@@ -292,13 +294,13 @@ def backups() -> Iterator[Panel]:
         "Lag behind the source",
         "s",
         (f"{each('kvnode_follow_lag_seconds')} {follows}", "$pod"),
-        about="A promotion by force may lose the writes of this time. Up to a second is normal.",
+        about="A forced promotion may lose the writes of this time. Up to a second is normal.",
     ).no_value("follows no source")
     yield chart(
         "Revisions behind the source",
         "short",
         (f"{each('kvnode_follow_lag_revisions')} {follows}", "$pod"),
-        about="As of the follower's last report. It doesn't grow while the source can't be reached.",
+        about="As of the replicator's last report. It doesn't grow while the source can't be reached.",
     ).no_value("follows no source")
 
 
@@ -310,7 +312,7 @@ def resources() -> Iterator[Panel]:
         "Bps",
         (rate("etcd_network_client_grpc_received_bytes_total", "pod"), "to $pod"),
         (rate("etcd_network_client_grpc_sent_bytes_total", "pod"), "from $pod"),
-        about="Requests, answers and events.",
+        about="Requests, responses and events.",
     )
 
 

@@ -15,12 +15,13 @@ _EFFECTS = {Trait.REQUIRED: "Ready is False", Trait.WARNS: "Ready shows the reas
 _CONDITIONS = """# Conditions and reasons
 
 The column `STATUS` of `kubectl get` is the reason of the condition `Ready`. Its message names the cause,
-and often [a command](../guides/runbook.md#follow-the-advice). A KVUser has only `Ready`. So has a KVSnapshot,
-whose reason is its phase.
+and often [a command](../guides/runbook.md#follow-the-advice). A KVUser has only `Ready`. So does a
+KVSnapshot, whose reason is its phase.
 
 ## Conditions
 
-`Ready` first reports what is wrong with the members. Of several other problems, it shows the upper one.
+`Ready` first reports what is wrong with the members. Of several other problems, it shows the first one
+in this table.
 """
 _REASONS = """
 ## Reasons
@@ -31,7 +32,7 @@ Each reason has one severity. A cluster has that of Ready's reason, or a worse o
 | --- | --- | --- | --- |
 | fine | Nothing is wrong, or you asked for it. | Healthy | |
 | in progress | It normally ends by itself. | Progressing until Ready | after an hour |
-| needs a person | It doesn't end by itself. | Degraded | yes |
+| needs a person | Manual intervention is required. | Degraded | yes |
 | broken | Something doesn't work. The operator keeps trying. | Degraded | yes |
 
 A pod may wait for its node, and then for its volume and image, for `spec.progressDeadlineSeconds` each.

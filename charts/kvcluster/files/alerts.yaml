@@ -46,8 +46,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: A cluster needs a person.
-          description: "A member of {{ $labels.namespace }}/{{ $labels.kvcluster }} doesn't serve, or the operator can't go on."
+          summary: Manual intervention is required.
+          description: "A member of {{ $labels.namespace }}/{{ $labels.kvcluster }} doesn't serve, or the operator can't proceed."
       - alert: KVClusterNotReady
         expr: |-
           max by (namespace, kvcluster) (last_over_time(kvoperator_cluster_condition{job="kvoperator", condition="Ready", status="True"}[2m])) == 0
@@ -67,7 +67,7 @@ groups:
         for: 20m
         labels: {severity: warning}
         annotations:
-          summary: A cluster has a problem that doesn't end by itself.
+          summary: A cluster has a problem that won't resolve by itself.
           description: "The condition Ready of {{ $labels.namespace }}/{{ $labels.kvcluster }} says what is wrong."
       # Other alerts cover a cluster that is not Ready. One member, or one zone, is taken for a choice.
       - alert: KVClusterNotRedundant
@@ -256,7 +256,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: A certificate can't work.
+          summary: A certificate is invalid.
           description: "New connections to or within {{ $labels.namespace }}/{{ $labels.kvcluster }} may fail. Don't restart its members."
       - alert: KVClusterCertificateExpiring
         expr: |-
@@ -267,7 +267,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A certificate expires soon.
-          description: "A certificate or authority of {{ $labels.namespace }}/{{ $labels.kvcluster }} was not renewed in time."
+          description: "A certificate or CA of {{ $labels.namespace }}/{{ $labels.kvcluster }} was not renewed in time."
 
   # A paused cluster may get no archiver. But it takes writes, so a lag still counts.
   - name: kvcluster.backups
@@ -280,7 +280,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Backups or their proofs fail.
+          summary: Backups or their verification fail.
           description: "The condition BackupReady of {{ $labels.namespace }}/{{ $labels.kvcluster }} is False."
       # It compares with the cluster's own schedule, because no fixed age fits both hourly and weekly snapshots.
       - alert: KVClusterBackupMissing

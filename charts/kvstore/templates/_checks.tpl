@@ -13,7 +13,7 @@
   (list "startFromSnapshot.enabled" $spec.bootstrap "Set spec.bootstrap.restore")
   (list "podAffinityPreset" $hasAffinity "Set affinity")
   (list "nodeAffinityPreset.type" $hasAffinity "Set affinity")
-  (list "persistence.existingClaim" false "The operator makes a volume claim for each member")
+  (list "persistence.existingClaim" false "The operator creates a PVC for each member")
   (list "configuration" false "Use spec.config and extraEnvVars")
   (list "existingConfigmap" false "Use spec.config and extraEnvVars")
   (list "extraEnvVarsCM" false "Use extraEnvVars")

@@ -127,9 +127,9 @@ spec:
                   minimum: 0
                   maximum: 16
                   description: >-
-                    Number of further members that never vote. They stand behind the client Service, serve reads and
-                    watches themselves, and pass writes on. The default is 0. After the first reader, the cluster can't
-                    go back to version 0.1.0.
+                    Number of read replicas, which never vote. They are behind the client Service, serve reads and
+                    watches themselves, and forward writes. The default is 0. After the first reader, the cluster can't
+                    roll back to version 0.1.0.
                 version:
                   type: string
                   maxLength: 200
@@ -348,7 +348,7 @@ spec:
                                 type: string
                                 maxLength: 63
                                 pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'
-                                description: Name of the volume. Beside it goes one source, such as secret or configMap.
+                                description: Name of the volume. Add one volume source, such as secret or configMap.
                                 x-kubernetes-validations:
                                   - rule: "!(self in ['data', 'tmp', 'quota', 'backup']) && !self.endsWith('-tls')"
                                     message: data, tmp, quota, backup and names that end in -tls are reserved for the operator
@@ -529,14 +529,14 @@ spec:
                 agents:
                   type: object
                   description: >-
-                    What a policy may demand of the pods of the archiver, the follower and KVSnapshots. Each field applies only to
+                    Default pod settings for the archiver, the replicator and KVSnapshots. Each field applies only to
                     those pods that have no such value of their own. None is set by default.
                   properties:
                     priorityClassName:
                       type: string
                       maxLength: 253
                       pattern: '^[a-z0-9]([-a-z0-9.]*[a-z0-9])?$'
-                      description: PriorityClass of the pods. The follower has that of the members, if they have one.
+                      description: PriorityClass of the pods. The replicator uses the members' class, if they have one.
                     serviceAccountName:
                       type: string
                       maxLength: 253
@@ -741,7 +741,7 @@ spec:
                               isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
                               && quantity(string(self)).isLessThan(quantity('1Ei'))
                             message: maxBytesPerSecond must be a quantity of at least one byte, such as 10Mi
-                      reportOnly: {type: boolean, description: Refuse and delay nothing.}
+                      reportOnly: {type: boolean, description: Only report usage; don't refuse or delay writes.}
                 tls:
                   type: object
                   description: >-
@@ -809,7 +809,7 @@ spec:
                       minimum: 0
                       maximum: 630720000
                       description: >-
-                        How long members serve the old and the new way in each step, when TLS is turned on or off or
+                        How long members serve both the old and new settings in each step, when TLS is turned on or off or
                         gets another CA. The default is 180.
                     client:
                       type: object
@@ -1148,7 +1148,7 @@ spec:
                   type: object
                   required: [target]
                   description: >-
-                    Backups that run by themselves, in the pod NAME-archiver-0. By default, there are none. Removing this
+                    Scheduled backups, which run in the pod NAME-archiver-0. By default, there are none. Removing this
                     section, or the cluster, deletes no backup.
                   x-kubernetes-validations:
                     - rule: "!has(self.autoRestore) || !self.autoRestore || (has(self.continuous) && self.continuous)"
@@ -1158,7 +1158,7 @@ spec:
                     autoRestore:
                       type: boolean
                       description: >-
-                        If the cluster has no volumes, it restores the newest history of its namespace and name in the
+                        If the cluster has no volumes, it restores the newest timeline of its namespace and name in the
                         target, at a higher revision. It begins empty only if there is none. The default is false.
                     ignoredArchives:
                       type: array
@@ -1176,7 +1176,7 @@ spec:
                       maxLength: 100
                       description: >-
                         When to take a snapshot: five cron fields, or @hourly, @daily, @weekly or @monthly. The default is
-                        @daily, at midnight. The first snapshot is taken at once, and a missed one is made up once.
+                        @daily, at midnight. The first snapshot is taken at once, and a missed one is caught up once.
                       x-kubernetes-validations: &cron
                         - rule: >-
                             self.matches('^@(hourly|daily|midnight|weekly|monthly)$')
@@ -1233,22 +1233,22 @@ spec:
                           description: Keep what is needed to go back this many days.
                     proof:
                       type: object
-                      description: A proof restores the latest backup beside the cluster, and compares its hash with the cluster's.
+                      description: Backup verification restores the latest backup separately, and compares its hash with the cluster's.
                       properties:
                         enabled:
                           type: boolean
-                          description: Whether backups are proven. The default is true.
+                          description: Whether backups are verified. The default is true.
                         schedule:
                           type: string
                           maxLength: 100
-                          description: When to prove, in the form of backup.schedule. The default is after each snapshot.
+                          description: Verification schedule, in the format of backup.schedule. The default is after each snapshot.
                           x-kubernetes-validations: *cron
                         storageClassName:
                           type: string
                           minLength: 1
                           maxLength: 253
                           description: >-
-                            Proofs restore on a volume of this class, with twice storage.size. By default, they use the
+                            Verification uses a volume of this class, with twice storage.size. By default, it uses the
                             disk of the pod's node.
                     target:
                       type: object
@@ -1392,10 +1392,10 @@ spec:
                               minLength: 1
                               maxLength: 253
                               description: >-
-                                Name of a Secret whose entry "key" has keys from age-keygen. Proofs need the secret key.
+                                Name of a Secret whose entry "key" has keys from age-keygen. Verification needs the secret key.
                     resources:
                       type: object
-                      description: Resources of the pod's container. By default, they follow from those of the members.
+                      description: Resources of the pod's container. By default, they are derived from those of the members.
                       properties:
                         requests:
                           type: object
@@ -1453,7 +1453,7 @@ spec:
                   required: [endpoints]
                   description: >-
                     Makes a new cluster a copy of a running etcd or KVCluster, its source, and keeps it up to date at the
-                    same revisions until it is promoted. The pod NAME-follower-0 does this. You can remove this section
+                    same revisions until it is promoted. The replicator runs in the pod NAME-follower-0. You can remove this section
                     after the promotion.
                   x-kubernetes-validations:
                     - rule: "!has(self.tls) || self.endpoints.all(url, url.startsWith('https:'))"
@@ -1502,14 +1502,14 @@ spec:
                     passOn:
                       type: boolean
                       description: >-
-                        Whether writes and linearizable reads go to the source, so that clients can move over before the
+                        Whether writes and linearizable reads are forwarded to the source, so that clients can move over before the
                         promotion. The default is true. Set false for a standby, which then serves reads without its
-                        source. If the source has authentication on, writes always need the promotion.
+                        source. If the source has authentication on, writes are refused until the promotion.
                     promote:
                       type: string
                       enum: [Switch, Force]
                       description: >-
-                        Set it to take over, once the cluster follows. Switch stops the source's writes and compares both
+                        Set it to take over, once the cluster follows. Switch fences the source against writes and compares both
                         sides first. Force doesn't touch the source, and loses the writes that have not arrived.
                     replaceCopyAt:
                       type: integer
@@ -1517,7 +1517,7 @@ spec:
                       minimum: 1
                       description: >-
                         If status.follow.revision has this value, the cluster's data is replaced although the source is not
-                        proven to be the same. Keys that the source lacks are lost.
+                        verified to be the same. Keys that the source lacks are lost.
                     maxPauseSeconds:
                       type: integer
                       format: int32
@@ -1529,7 +1529,7 @@ spec:
                       description: Whether a switch goes ahead without comparing both sides. The default is false.
                     resources:
                       type: object
-                      description: Resources of the follower. By default, they follow from those of the members.
+                      description: Resources of the replicator. By default, they are derived from those of the members.
                       properties:
                         requests:
                           type: object
@@ -1547,7 +1547,7 @@ spec:
                             pattern: '^[0-9]+([.][0-9]+)?([KMGTPE]i|[mkMGTPE]|[eE][0-9]+)?$'
                     podTemplate:
                       type: object
-                      description: Additions to the follower's pod.
+                      description: Additions to the replicator's pod.
                       properties:
                         metadata:
                           type: object
@@ -1753,7 +1753,7 @@ spec:
                               description: >-
                                 NAMESPACE/NAME of the cluster that made the backups; the default is this cluster's. If several
                                 clusters had that name, add /CLUSTERID. For an archive of kvctl, name its folder.
-                                Add /generation-N to choose one of a cluster's histories.
+                                Add /generation-N to choose one of a cluster's timelines.
                             pvc: *pvcFolder
                             s3: *s3Folder
                             gcs: *gcsFolder
@@ -1784,14 +1784,14 @@ spec:
                           type: boolean
                           description: >-
                             With archive: if the users of that point are unknown, take earlier ones, whose access may have
-                            been withdrawn. The default is false.
+                            been revoked. The default is false.
                         bumpRevision:
                           type: integer
                           format: int64
                           minimum: 0
                           maximum: 1000000000000000
                           description: >-
-                            Raises the revision by so much, and marks it as compacted, so that clients which remember a
+                            Raises the revision by this much, and marks it as compacted, so that clients which remember a
                             revision read everything again. Kubernetes' API server needs this. The default is 0.
                         serviceAccountName:
                           type: string
@@ -1854,7 +1854,7 @@ spec:
                       pattern: '^([A-Za-z0-9_][A-Za-z0-9_.-]*|sha256:[0-9a-f]{64})$'
                       description: >-
                         A tag, or the digest of an image without a tag. The operator changes to this version
-                        without its checks, and doesn't go back if it fails. By default, it checks every version.
+                        without its checks, and doesn't roll back if it fails. By default, it checks every version.
                     snapshotTarget:
                       type: object
                       description: >-
@@ -2027,20 +2027,20 @@ spec:
                   type: integer
                   format: int64
                   description: >-
-                    The last generation that has gone through: it was Ready, paused or hibernated, or it met only a
-                    problem that is older. The health check for Flux waits for this.
+                    The last generation that was rolled out: it was Ready, paused or hibernated, or it met only a
+                    pre-existing problem. The health check for Flux waits for this.
                 olderProblem:
                   type: string
-                  description: Ready's reason before the last edit, if that was a problem. Removed once the edit has gone through.
+                  description: Ready's reason before the last edit, if that was a problem. Removed once the edit is rolled out.
                 checkTime:
                   type: string
                   format: date-time
                   description: >-
                     When the operator last confirmed this status. It does so with each change, and otherwise every five
-                    minutes. Take a status that is older than seven minutes for unknown.
+                    minutes. Treat a status that is older than seven minutes as unknown.
                 advice:
                   type: object
-                  description: The request that the conditions suggest, for programs. A person must still decide.
+                  description: The request that the conditions suggest, for programs. The operator doesn't act on it.
                   properties:
                     recoverFrom:
                       type: string
@@ -2133,7 +2133,7 @@ spec:
                     phase:
                       type: string
                       enum: [Checking, Snapshotting, RollingOut, Refused, RolledBack]
-                      description: How far the change is. New pods get the new image only during RollingOut.
+                      description: The progress of the change. New pods get the new image only during RollingOut.
                     attempt: {type: string, description: Value of the annotation kvcluster.dev/retry-upgrade.}
                     snapshot: {type: string, description: Name of the KVSnapshot from before the change.}
                     message: {type: string, description: What went wrong.}
@@ -2230,7 +2230,7 @@ spec:
                     generation:
                       type: integer
                       format: int64
-                      description: The archive's present generation, if the cluster has had several histories.
+                      description: The archive's present generation, if the cluster has had several timelines.
                     predecessors:
                       type: integer
                       format: int64
@@ -2268,7 +2268,7 @@ spec:
                       format: int64
                       description: >-
                         An upper bound for the age of the latest state that can be restored. The operator raises it as
-                        soon as it is exceeded. It is missing while a restore or a proof would fail, and for a PVC that
+                        soon as it is exceeded. It is missing while a restore or a verification would fail, and for a PVC that
                         may be lost with the namespace.
                     snapshots:
                       type: integer
@@ -2289,23 +2289,23 @@ spec:
                     lastProofTime:
                       type: string
                       format: date-time
-                      description: When a proof last succeeded.
+                      description: When a backup was last verified.
                     unproven:
                       type: array
-                      description: The last ten runs of revisions that no proof covers.
+                      description: The last ten ranges of revisions that no verification covers.
                       items:
                         type: object
                         properties:
-                          firstRevision: {type: integer, format: int64, description: The run's first revision.}
-                          lastRevision: {type: integer, format: int64, description: The run's last revision.}
+                          firstRevision: {type: integer, format: int64, description: The range's first revision.}
+                          lastRevision: {type: integer, format: int64, description: The range's last revision.}
                           reason:
                             type: string
                             description: >-
                               Unchecked if version 0.2.0 has archived them and they lead to no snapshot, or OtherKey if the
-                              archiver's keys don't open them.
+                              archiver's keys don't decrypt them.
                     proofError:
                       type: string
-                      description: Why the proof after that has failed.
+                      description: Why the verification after lastProofTime has failed.
                     lastRequest:
                       type: string
                       description: The last value of the annotation kvcluster.dev/backup-now for which a snapshot was stored.
@@ -2330,7 +2330,7 @@ spec:
                   properties:
                     users:
                       type: array
-                      description: What became of the KVUsers' quotas.
+                      description: The status of the KVUsers' quotas.
                       items:
                         type: object
                         description: One KVUser with quotas.
@@ -2386,7 +2386,7 @@ spec:
                     phase:
                       type: string
                       enum: [Filling, Following, Switching, Promoted, Stopped]
-                      description: Stopped means that no changes arrive at the moment.
+                      description: Filling is the initial sync. Stopped means that no changes arrive at the moment.
                     revision:
                       type: integer
                       format: int64
@@ -2399,7 +2399,7 @@ spec:
                       type: integer
                       format: int64
                       description: >-
-                        The cluster has all that the source had this long ago. It is set between the fill and the promotion.
+                        The cluster has all that the source had this long ago. It is set from the initial sync until the promotion.
                     message: {type: string, description: "What happens, or what is wrong."}
                     syncTime:
                       type: string
@@ -2412,7 +2412,7 @@ spec:
                     switchGeneration:
                       type: integer
                       format: int64
-                      description: The generation of the spec for which a switch was asked. Each gets one try.
+                      description: The generation of the spec for which a switch was requested. Each gets one try.
                     checkTime:
                       type: string
                       format: date-time
