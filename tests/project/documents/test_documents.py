@@ -37,7 +37,7 @@ ON_KUBERNETES = (
     # install.md and upgrade.md
     "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace -f kvcluster-values.yaml",
     "helm upgrade kvcluster charts/kvcluster -n kvcluster-system -f kvcluster-values.yaml",
-    'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"version": "0.9.0"}}\'',
+    'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"version": "0.10.0"}}\'',
     "kubectl delete kvcluster demo",
     "helm uninstall kvcluster -n kvcluster-system",
     # chart-for-a-cluster.md, which tests/system/e2e/test_chart.py runs
@@ -69,7 +69,7 @@ NOT_RUN = {
         "it would install another environment; the nightly part `release` does that"
     ),
     "make check     # lint, types and the fast tests": "it would run this test; .ci/run runs it",
-    "docker build --target node -t registry.example.com/kvcluster-node:0.9.0 .": (
+    "docker build --target node -t registry.example.com/kvcluster-node:0.10.0 .": (
         "it needs Docker; `make e2e` builds both images"
     ),
     **dict.fromkeys(ON_KUBERNETES, "it needs Kubernetes with the operator"),
