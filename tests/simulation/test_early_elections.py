@@ -11,6 +11,14 @@ from kvtest.sim.network import url_of
 from .test_stepping_aside import QUIET, Story, story
 
 
+def interrupt(world, leader, *followers):
+    """Cut off the leader. As with real connections, it doesn't notice a short outage."""
+    endpoint = world.network.listening[leader]
+    endpoint.connected = lambda _: True
+    endpoint.handler.peer_unreachable = lambda _: None
+    world.cut(*((leader, follower) for follower in followers))
+
+
 @story
 def test_a_silent_leader_is_replaced_early_but_its_leases_end_no_earlier(world, leader, one, other):
     world.propose(CommandKind.LEASE_GRANT, pb.LeaseGrantRequest(ID=7, TTL=3))
@@ -51,6 +59,19 @@ def test_a_membership_change_lives_through_a_short_outage_of_its_leader(world, l
     assert world.leader().member_id != leader
     assert change.result()
     assert len(world.leader().applier.membership.learners) == 1
+
+
+@story
+def test_a_question_for_a_leases_time_lives_through_a_short_outage_of_its_leader(world, leader, *followers):
+    world.propose(CommandKind.LEASE_GRANT, pb.LeaseGrantRequest(ID=7, TTL=30))
+    world.advance(0.1)
+    interrupt(world, leader, *followers)
+    question = world.start(leader, lambda member: member.leases.time_to_live(7, False))
+    world.advance(0.7)
+    world.cut()
+    world.advance(1)
+    assert world.leader().member_id != leader
+    assert question.result().grantedTTL == 30
 
 
 @story

@@ -21,7 +21,7 @@ from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.outcomes import resolver, tell
 from kvnode.server.core.replica import Renewal
 from kvnode.server.core.state import State
-from kvnode.server.errors import RequestTimeoutError
+from kvnode.server.errors import NotLeaderError, RequestTimeoutError
 from kvnode.server.memory.client_budget import MemoryBudget
 from kvnode.server.stats import MemberStats
 from kvnode.server.unapplied import may_affect_leases, unapplied_entries
@@ -195,6 +195,8 @@ class Leases:
                     await self._state.written()
             except TimeoutError:
                 raise RequestTimeoutError from None
+        if not self._state.applier.lessor.is_primary:
+            raise NotLeaderError  # the read was confirmed by this member's successor, so ask that one
         ttl_info = self._state.applier.lessor.time_to_live(lease_id, self._loop.time(), with_keys=keys)
         if ttl_info is None:
             return LeaseTimeToLiveResponse(ID=lease_id, TTL=-1).SerializeToString()
