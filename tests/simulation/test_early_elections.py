@@ -6,6 +6,7 @@ import pytest
 from kvnode.apply.commands import CommandKind
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.core import leader_probe
+from kvnode.server.errors import RequestTimeoutError
 from kvtest.sim.network import url_of
 
 from .test_stepping_aside import QUIET, Story, story
@@ -72,6 +73,34 @@ def test_a_question_for_a_leases_time_lives_through_a_short_outage_of_its_leader
     world.advance(1)
     assert world.leader().member_id != leader
     assert question.result().grantedTTL == 30
+
+
+@pytest.mark.parametrize("choose", [min, max])
+def test_a_transfer_lives_through_a_short_outage_of_its_leader(choose):
+    def script(world, leader, *followers):
+        interrupt(world, leader, *followers)
+        transfer = world.start(leader, lambda member: member.leadership.move_to(choose(followers)))
+        world.advance(0.7)
+        assert world.leader().member_id == min(followers)
+        world.cut()
+        world.advance(0.5)
+        assert transfer.result() is None
+        assert world.leader().member_id == choose(followers)
+
+    Story(script).run()
+
+
+@story
+def test_a_transfer_that_a_later_one_has_replaced_is_not_repeated(world, leader, *followers):
+    interrupt(world, leader, *followers)
+    earlier = world.start(leader, lambda member: member.leadership.move_to(max(followers)))
+    later = world.start(leader, lambda member: member.leadership.move_to(min(followers)))
+    world.advance(0.7)
+    world.cut()
+    world.advance(8)
+    assert isinstance(earlier.exception(), RequestTimeoutError)
+    assert later.result() is None
+    assert world.leader().member_id == min(followers)
 
 
 @story

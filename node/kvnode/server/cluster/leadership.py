@@ -8,7 +8,7 @@ from kvnode.config.node import NodeConfig
 from kvnode.raft.election import preferred_leaders
 from kvnode.raft.quorum import majority
 from kvnode.raft.storage import GENESIS_TERM
-from kvnode.raft.types import MemberId
+from kvnode.raft.types import NO_MEMBER, MemberId
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
 from kvnode.server.errors import (
@@ -55,6 +55,8 @@ class Leadership:
         self._leases = leases
         self._own_id = consensus.node.member_id
         self._has_handed_over = False
+        #: The target of the latest transfer, which replaces any earlier one.
+        self._last_target = NO_MEMBER
 
     async def elect_first(self) -> None:
         """Campaign early when members start together, so that they don't wait for an election timeout.
@@ -177,21 +179,39 @@ class Leadership:
             raise BadLeaderTransfereeError
         if not transport.connected(target_id):
             raise UnhealthyClusterError
+        term = consensus.node.term
         await self._leases.save_remaining_times()
         self._begin_transfer(MemberId(target_id))
+        now_s = asyncio.get_running_loop().time
+        deadline_s = now_s() + self._config.request_timeout_s
 
         def has_ended() -> bool:
             return consensus.node.leader_id == target_id or (
                 consensus.node.is_leader and not consensus.node.lead_transferee
             )
 
-        if not await wait_until(has_ended, self._config.request_timeout_s):
+        def is_overtaken() -> bool:
+            return (
+                consensus.node.term > term
+                and consensus.node.leader_id not in (NO_MEMBER, target_id)
+                and self._last_target == target_id
+                and transport.connected(target_id)
+            )
+
+        await wait_until(lambda: has_ended() or is_overtaken(), deadline_s - now_s())
+        if is_overtaken():
+            # Another member has won an election meanwhile, for example during a short outage.  Ask it for the
+            # transfer, but only once, because writes wait during each attempt.
+            consensus.node.transfer_leadership(MemberId(target_id))
+            consensus.wake()
+        if not await wait_until(has_ended, deadline_s - now_s()):
             raise RequestTimeoutError
         if consensus.node.leader_id != target_id:
             raise RequestTimeoutError if transport.connected(target_id) else UnhealthyClusterError
 
     def _begin_transfer(self, target: MemberId) -> bool:
         """Return False if this member no longer leads."""
+        self._last_target = target
         if not self._consensus.node.is_leader:
             return False
         self._consensus.node.transfer_leadership(target)
