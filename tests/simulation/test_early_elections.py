@@ -104,6 +104,23 @@ def test_a_transfer_that_a_later_one_has_replaced_is_not_repeated(world, leader,
 
 
 @story
+def test_a_promotion_lives_through_a_short_outage_of_leader_and_learner(world, leader, *followers):
+    addition = world.start(leader, lambda member: member.reconfiguration.add([url_of(4)], True))
+    world.advance(2)
+    learner = addition.result().id
+    world.aside_during(10)  # a learner's share of the log must not depend on one entry
+    interrupt(world, leader, *followers)
+    world.network.sever(world.network.severed | {(learner, follower) for follower in followers})
+    promotion = world.start(followers[0], lambda member: member.reconfiguration.promote(learner))
+    world.advance(0.7)
+    world.cut()
+    world.advance(2)
+    assert world.leader().member_id != leader
+    promotion.result()
+    assert not world.leader().applier.membership.learners
+
+
+@story
 def test_a_leader_that_returns_in_an_early_election_is_no_new_leader(world, leader, one, other):
     """Otherwise the alert KVClusterLeaderChanges could count each outage twice."""
 

@@ -89,6 +89,7 @@ class Reconfiguration:
         self._leveling = leveling
         self._stats = stats
         self._own_id = consensus.node.member_id
+        self._election_timeout_s = config.election_timeout_ms / 1000.0
         self._loop = asyncio.get_running_loop()
         self.departure = Departure(config, consensus, transport, calls)
         calls.serve("member_add", partial(self._answer, self._add))
@@ -216,7 +217,12 @@ class Reconfiguration:
         record = self._state.applier.membership.get(change.member_id)
         if refusal is not None and (record is None or isinstance(refusal, ReaderPromotionError)):
             raise refusal
-        status = self._consensus.node.status()
+        node = self._consensus.node
+        # Give a new leader time to find out which entries the learner has.
+        await wait_until(partial(self._is_progress_known, change.member_id), self._election_timeout_s)
+        if not node.is_leader:
+            raise NotLeaderError
+        status = node.status()
         progress = status.progress.get(MemberId(member_id))
         # Like etcd, check whether the member keeps up before checking whether it is a voter already.
         is_leader = member_id == self._own_id
@@ -231,6 +237,14 @@ class Reconfiguration:
         ):
             raise LearnerNotReadyError
         await self._propose(change)
+
+    def _is_progress_known(self, member_id: MemberId) -> bool:
+        """Return False while this leader waits for a connected member's first acknowledgement."""
+        node = self._consensus.node
+        progress = node.status().progress.get(member_id)
+        if not node.is_leader or progress is None or not self._transport.connected(member_id):
+            return True
+        return progress.match_index > 0 or progress.pending_snapshot > 0
 
     def _refusal(self, change: MemberChange) -> ApplyError | None:
         refusal = self._state.applier.membership.check(change, max_learners=self._config.max_learners)
@@ -253,7 +267,7 @@ class Reconfiguration:
         deadline_s = self._loop.time() + config.request_timeout_s
         if config.strict_reconfig_check:
             # Give a new leader time to hear from all voters.
-            await wait_until(self._all_respond, config.election_timeout_ms / 1000.0)
+            await wait_until(self._all_respond, self._election_timeout_s)
         must_announce_removal = change.kind is ConfChangeKind.REMOVE
         while True:
             if not consensus.node.is_leader:
