@@ -122,6 +122,19 @@ def test_a_minority_that_gives_up_its_leader_refuses_clients_when_its_timeout_wo
     assert (world.leader(), world[1].term, world[2].leader_id) == (A, 2, A)
 
 
+def test_a_member_that_has_given_up_its_leader_still_takes_over_at_its_request():
+    world = World(range(1, 6))
+    world.elect(1)
+    world.partition([1, 4, 5], [2, 3])
+    world.run(2)
+    doubt(world, 2, 3)
+    assert world[2].role is Role.PRE_CANDIDATE
+    world.heal()
+    world[1].transfer_leadership(B)
+    world.settle()
+    assert world.leader() == B
+
+
 def test_the_end_of_a_process_and_a_transfer_begin_no_grace():
     world = World([1, 2, 3])
     world.elect(1)
