@@ -212,7 +212,10 @@ def campaign_soon(state: RaftState) -> None:
     """Campaign when this member's turn comes, unless a leader is heard from."""
     voters = state.tracker.conf_state.voters
     place = 1 + sum(voter < state.member_id for voter in voters if voter != state.leader_id)
-    remaining_ticks = place * LEADER_GONE_TICKS
+    _campaign_within(state, place * LEADER_GONE_TICKS)
+
+
+def _campaign_within(state: RaftState, remaining_ticks: int) -> None:
     state.election_elapsed_ticks = max(
         state.election_elapsed_ticks, state.election_deadline_ticks - remaining_ticks
     )
@@ -282,13 +285,25 @@ def answer_vote_request(state: RaftState, request: RequestVote) -> None:
         state.events.append(VoteCast(state.term, request.from_id))
     elif (state.grace_ticks or not state.config.pre_vote) and state.vote == state.leader_id == NO_MEMBER:
         campaign_soon(state)  # the candidate's log is shorter, and its term has restarted the timeout
-        if state.awaits_early_vote(request.term) and majority(len(state.tracker.conf_state.voters)) == 2:
-            campaign(state)  # the only other voter is the former leader, which refuses too
+        if state.awaits_early_vote(request.term):
+            _replace_early_candidate(state)
     # The vote must be durable before it is sent, or this member could vote twice in one term after a crash
     # (Raft thesis 3.8).
     state.messages_after_persist.append(
         RequestVoteResponse(state.member_id, request.from_id, state.term, granted, is_pre_vote=False)
     )
+
+
+def _replace_early_candidate(state: RaftState) -> None:
+    """Campaign before this member's turn, because a returned leader has made its log the longer one.
+
+    Among three voters the candidate can't win, as the former leader refuses too.  Among more it may, and a
+    campaign at once could depose it while its followers ignore all vote requests.
+    """
+    if majority(len(state.tracker.conf_state.voters)) == 2:
+        campaign(state)
+    else:
+        _campaign_within(state, LEADER_GONE_TICKS)
 
 
 def _meet_rival(state: RaftState, request: RequestVote) -> None:

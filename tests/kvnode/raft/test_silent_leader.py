@@ -107,6 +107,32 @@ def test_a_leader_that_returns_between_pre_vote_and_vote_costs_no_tick_and_no_ca
     assert (world.leader(), world[1].term) == ((3, 4) if has_new_entry else (2, 3))
 
 
+def test_a_leader_that_returns_and_spoils_an_early_election_of_five_costs_two_ticks():
+    world = World(range(1, 6))
+    world.elect(2)
+    world.partition([2, 3], [1, 4, 5])
+    world.run(2)
+    for number in (1, 4, 5):
+        world[number].report_silent(B)
+    while world[1].role is not Role.CANDIDATE:
+        for number in (1, 4, 5):
+            world.turn(number)
+        world.deliver_all()
+    world.partition([1], [2, 3, 4, 5])
+    world.propose(2, b"x")
+    world.tick(2)
+    for _ in range(4):
+        for number in (2, 3, 4, 5):
+            world.turn(number)
+        world.deliver_all()
+    assert world[5].last_index > world[1].last_index
+    world.heal()
+    world.settle()
+    assert world[1].role is not Role.LEADER
+    world.run(2)
+    assert world[world.leader()].term == 4
+
+
 def test_a_minority_that_gives_up_its_leader_refuses_clients_when_its_timeout_would_have_ended():
     world = World(range(1, 6), random_ticks=last_ticks)
     world.elect(1)
