@@ -6,9 +6,18 @@ import pytest
 from kvnode.apply.commands import CommandKind
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.core import leader_probe
+from kvnode.server.errors import RequestTimeoutError
 from kvtest.sim.network import url_of
 
 from .test_stepping_aside import QUIET, Story, story
+
+
+def interrupt(world, leader, *followers):
+    """Cut off the leader. As with real connections, it doesn't notice a short outage."""
+    endpoint = world.network.listening[leader]
+    endpoint.connected = lambda _: True
+    endpoint.handler.peer_unreachable = lambda _: None
+    world.cut(*((leader, follower) for follower in followers))
 
 
 @story
@@ -51,6 +60,64 @@ def test_a_membership_change_lives_through_a_short_outage_of_its_leader(world, l
     assert world.leader().member_id != leader
     assert change.result()
     assert len(world.leader().applier.membership.learners) == 1
+
+
+@story
+def test_a_question_for_a_leases_time_lives_through_a_short_outage_of_its_leader(world, leader, *followers):
+    world.propose(CommandKind.LEASE_GRANT, pb.LeaseGrantRequest(ID=7, TTL=30))
+    world.advance(0.1)
+    interrupt(world, leader, *followers)
+    question = world.start(leader, lambda member: member.leases.time_to_live(7, False))
+    world.advance(0.7)
+    world.cut()
+    world.advance(1)
+    assert world.leader().member_id != leader
+    assert question.result().grantedTTL == 30
+
+
+@pytest.mark.parametrize("choose", [min, max])
+def test_a_transfer_lives_through_a_short_outage_of_its_leader(choose):
+    def script(world, leader, *followers):
+        interrupt(world, leader, *followers)
+        transfer = world.start(leader, lambda member: member.leadership.move_to(choose(followers)))
+        world.advance(0.7)
+        assert world.leader().member_id == min(followers)
+        world.cut()
+        world.advance(0.5)
+        assert transfer.result() is None
+        assert world.leader().member_id == choose(followers)
+
+    Story(script).run()
+
+
+@story
+def test_a_transfer_that_a_later_one_has_replaced_is_not_repeated(world, leader, *followers):
+    interrupt(world, leader, *followers)
+    earlier = world.start(leader, lambda member: member.leadership.move_to(max(followers)))
+    later = world.start(leader, lambda member: member.leadership.move_to(min(followers)))
+    world.advance(0.7)
+    world.cut()
+    world.advance(8)
+    assert isinstance(earlier.exception(), RequestTimeoutError)
+    assert later.result() is None
+    assert world.leader().member_id == min(followers)
+
+
+@story
+def test_a_promotion_lives_through_a_short_outage_of_leader_and_learner(world, leader, *followers):
+    addition = world.start(leader, lambda member: member.reconfiguration.add([url_of(4)], True))
+    world.advance(2)
+    learner = addition.result().id
+    world.aside_during(10)  # a learner's share of the log must not depend on one entry
+    interrupt(world, leader, *followers)
+    world.network.sever(world.network.severed | {(learner, follower) for follower in followers})
+    promotion = world.start(followers[0], lambda member: member.reconfiguration.promote(learner))
+    world.advance(0.7)
+    world.cut()
+    world.advance(2)
+    assert world.leader().member_id != leader
+    promotion.result()
+    assert not world.leader().applier.membership.learners
 
 
 @story
