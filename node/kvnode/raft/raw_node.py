@@ -63,7 +63,7 @@ class RawNode:
     def tick(self) -> None:
         state = self._state
         if state.grace_ticks:
-            state.grace_ticks -= 1
+            state.tick_grace()
         if state.role is Role.LEADER:
             leader.tick(state)
             return

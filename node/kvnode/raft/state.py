@@ -26,6 +26,10 @@ from kvnode.raft.types import NO_MEMBER, Entry, EntryKind, Index, MemberId, Term
 
 __all__ = ["RaftState"]
 
+#: With slow disks, a vote can split, or a late candidate can depose the winner.  The next election then
+#: begins within two election timeouts, and needs time to finish.
+RENEWED_GRACE_TIMEOUTS = 3
+
 
 class RaftState:
     """Mostly plain fields.  The methods only keep related fields consistent."""
@@ -44,6 +48,7 @@ class RaftState:
         "election_elapsed_ticks",
         "events",
         "given_up_term",
+        "grace_term",
         "grace_ticks",
         "handover_pause_ticks",
         "has_delayed",
@@ -113,6 +118,8 @@ class RaftState:
         """The leader's machine seems silent, but no other voter has agreed yet; see ``election``."""
         self.given_up_term: Term = 0
         """The last term whose leader this member gave up after a doubt."""
+        self.grace_term: Term | None = None
+        """The term in which the grace began; None once it is renewed."""
         self.grace_ticks = 0
         """Counts down after an early election has taken this member's leader; see ``begin_grace``."""
         self.awaited_candidates: set[MemberId] = set()
@@ -208,6 +215,18 @@ class RaftState:
         """
         remaining_ticks = self.election_deadline_ticks - self.election_elapsed_ticks
         self.grace_ticks = max(remaining_ticks, self.config.election_timeout_ticks)
+        self.grace_term = self.term
+
+    def tick_grace(self) -> None:
+        """Count the grace down.  Renew it once if it has led to an election, which may have to be repeated.
+
+        A higher term shows that a majority has granted its pre-vote, so a member in a minority never renews.
+        """
+        self.grace_ticks -= 1
+        has_term_risen = self.config.pre_vote and self.grace_term is not None and self.term > self.grace_term
+        if has_term_risen and not self.grace_ticks:
+            self.grace_ticks = RENEWED_GRACE_TIMEOUTS * self.config.election_timeout_ticks
+            self.grace_term = None
 
     def _reset(self, term: Term) -> None:
         if term != self.term:

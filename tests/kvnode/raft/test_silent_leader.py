@@ -133,6 +133,21 @@ def test_a_leader_that_returns_and_spoils_an_early_election_of_five_costs_two_ti
     assert world[world.leader()].term == 4
 
 
+def test_clients_wait_for_an_early_election_to_be_repeated_but_not_for_ever():
+    world = silent_leader(random_ticks=last_ticks)
+    for number in (2, 3):
+        world[number].report_silent(A)
+    while world[2].role is not Role.CANDIDATE:
+        for number in (2, 3):
+            world.turn(number)
+        world.deliver_all()
+    world.partition([1], [2], [3])
+    world.run(4 * TIMEOUT_TICKS)
+    assert (world[2].leader_id, world[2].is_leaderless) == (0, False)
+    world.run(TIMEOUT_TICKS)
+    assert world[2].is_leaderless
+
+
 def test_a_minority_that_gives_up_its_leader_refuses_clients_when_its_timeout_would_have_ended():
     world = World(range(1, 6), random_ticks=last_ticks)
     world.elect(1)
