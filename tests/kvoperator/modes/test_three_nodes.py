@@ -127,7 +127,8 @@ async def test_a_revert_leaves_one_class(passes: int) -> None:
     world = await cluster()
     edit(world, storageClassName="fast")
     await turns(world, passes)
-    expected = None if None in classes(world) else "fast"
+    kept = [one for one in world.kube.all(CLAIMS, NAMESPACE) if "deletionTimestamp" not in one["metadata"]]
+    expected = "fast" if all(one["spec"].get("storageClassName") for one in kept) else None
     edit(world)
     await run(world)
     assert classes(world) == [expected] * 3
