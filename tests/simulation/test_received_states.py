@@ -196,6 +196,29 @@ async def test_a_snapshot_is_sent_again_right_after_one_has_failed(tmp_path: Pat
     assert len(attempts) == 2
 
 
+async def test_a_snapshot_of_a_new_term_replaces_one_that_hangs(tmp_path: Path) -> None:
+    member = await Member.start(config(tmp_path), Silence())  # type: ignore[arg-type]
+    received, _ = Leader(member).message(5)
+    message = received._replace(from_id=received.to_id, to_id=received.from_id)
+    steps: list[tuple[str, int]] = []
+
+    async def hang(sent: InstallSnapshot, chunks: AsyncIterator[bytes]) -> None:
+        steps.append(("begun", sent.term))
+        try:
+            await asyncio.Event().wait()
+        finally:
+            steps.append(("ended", sent.term))
+
+    member._transport.send_snapshot = hang
+    for term in (4, 4, 6):
+        member.snapshots.send(message._replace(term=term))
+        for _ in range(10):
+            await asyncio.sleep(0)
+    while_running = list(steps)
+    await member.stop()
+    assert while_running == [("begun", 4), ("ended", 4), ("begun", 6)]
+
+
 async def test_unread_backups_are_limited(tmp_path: Path) -> None:
     member = await Member.start(config(tmp_path), Silence())  # type: ignore[arg-type]
     unread = [member.snapshots.open(1 << 10) for _ in range(MAX_OPEN)]
