@@ -17,6 +17,7 @@ from concurrent.futures import ProcessPoolExecutor
 from copy import deepcopy
 from functools import partial
 from typing import Final
+from unittest import mock
 
 from kvoperator.base.certificates import KeyPair, certificate_info
 from kvoperator.clients.kube import EVENTS, JOBS, PODS, SECRETS, SNAPSHOTS, USERS
@@ -342,8 +343,10 @@ async def spend_seasons(seed: int, seasons: int = 4) -> list[Counter[str]]:
     # A restart would hide what grows in the operator's memory, so only every other story has them.
     chores = (*CHORES, restart_operator) if seed % 2 else CHORES
     try:
-        await calendar.found()
-        found = [await calendar.spend_season(chores) for _ in range(seasons)]
+        # The record of answered requests needs years to reach its real limit, and would count as growing.
+        with mock.patch("kvoperator.model.requests._MAX_VALUES", 2):
+            await calendar.found()
+            found = [await calendar.spend_season(chores) for _ in range(seasons)]
         if not seed % 2 and (grown := outgrown(found[0], found[-1])):
             calendar.alarm(f"these keep growing: {grown}")
     except AssertionError as error:
