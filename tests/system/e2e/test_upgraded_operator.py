@@ -1,6 +1,7 @@
 """An upgrade of the last release's operator, with all features on, restarts no member."""
 
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 from kvtest.documents import ROOT
@@ -58,8 +59,14 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             for cluster in (main, standby):
                 kubernetes.patch("kvcluster", cluster.name, {"spec": {"progressDeadlineSeconds": 601}})
             wait_for_all()
+            eventually(
+                "the KVUser is seen", lambda: "settledGeneration" in user_and_secret()[0]["status"], 60
+            )
             found = application.check(notes)
         assert processes() == before
+        # The status gains the field that Flux's health check reads, and nothing else changes.
+        user["metadata"]["resourceVersion"] = ANY
+        user["status"]["settledGeneration"] = 1
         assert (found["failed"], user_and_secret()) == (0, [user, secret])
 
 
