@@ -108,14 +108,17 @@ def test_a_recovery_and_a_restore_go_on(release: Release, released: Release, buc
 
 @pytest.mark.timeout(2400)
 def test_each_plugin_works_with_the_other_operator(release: Release, released: Release, bucket, tmp_path):
+    def member_ids() -> set[str]:
+        return {member["id"] for member in cluster.resource()["status"]["members"]}
+
     def operate(name: str, checkout: Path) -> None:
         (folder := tmp_path / name).mkdir()
         kv = plugin_in(kubernetes, folder, checkout)
         kv("put", name, "written", "-c", "mixed")
-        members = set(cluster.member_ids().values())
+        members = member_ids()
         kv("replace", "mixed-1", "--yes")
         cluster.wait_settled(3, 180)
-        assert len(members - set(cluster.member_ids().values())) == 1
+        assert len(members - member_ids()) == 1
         pods = cluster.pod_uids()
         kv("restart", "mixed")
         cluster.wait_settled(3, 180)
