@@ -21,6 +21,16 @@ def silent_leader(size: int = 3, **config) -> World:
     return world
 
 
+def until_candidate(world: World, leader: int, *numbers: int) -> None:
+    """Let these members doubt their leader, and stop when the first of them has won the pre-vote."""
+    for number in numbers:
+        world[number].report_silent(leader)
+    while world[numbers[0]].role is not Role.CANDIDATE:
+        for number in numbers:
+            world.turn(number)
+        world.deliver_all()
+
+
 def doubt(world: World, *numbers: int) -> None:
     for number in numbers:
         world[number].report_silent(A)
@@ -86,12 +96,7 @@ def test_a_member_that_should_not_lead_only_confirms_the_doubt(order, reason):
 @pytest.mark.parametrize("has_new_entry", [False, True])
 def test_a_leader_that_returns_between_pre_vote_and_vote_costs_no_tick_and_no_call(has_new_entry):
     world = silent_leader()
-    for number in (2, 3):
-        world[number].report_silent(A)
-    while world[2].role is not Role.CANDIDATE:
-        for number in (2, 3):
-            world.turn(number)
-        world.deliver_all()
+    until_candidate(world, A, 2, 3)
     world.heal()
     if has_new_entry:
         world.propose(1, b"x")
@@ -112,12 +117,7 @@ def test_a_leader_that_returns_and_spoils_an_early_election_of_five_costs_two_ti
     world.elect(2)
     world.partition([2, 3], [1, 4, 5])
     world.run(2)
-    for number in (1, 4, 5):
-        world[number].report_silent(B)
-    while world[1].role is not Role.CANDIDATE:
-        for number in (1, 4, 5):
-            world.turn(number)
-        world.deliver_all()
+    until_candidate(world, B, 1, 4, 5)
     world.partition([1], [2, 3, 4, 5])
     world.propose(2, b"x")
     world.tick(2)
@@ -135,12 +135,7 @@ def test_a_leader_that_returns_and_spoils_an_early_election_of_five_costs_two_ti
 
 def test_clients_wait_for_an_early_election_to_be_repeated_but_not_for_ever():
     world = silent_leader(random_ticks=last_ticks)
-    for number in (2, 3):
-        world[number].report_silent(A)
-    while world[2].role is not Role.CANDIDATE:
-        for number in (2, 3):
-            world.turn(number)
-        world.deliver_all()
+    until_candidate(world, A, 2, 3)
     world.partition([1], [2], [3])
     world.run(4 * TIMEOUT_TICKS)
     assert (world[2].leader_id, world[2].is_leaderless) == (0, False)
