@@ -127,7 +127,7 @@ spec:
                   minimum: 0
                   maximum: 16
                   description: >-
-                    Number of read replicas, which never vote. They are behind the client Service, serve reads and
+                    Number of read replicas, which never vote. They are part of the client Service, serve reads and
                     watches themselves, and forward writes. The default is 0. After the first reader, the cluster can't
                     roll back to version 0.1.0.
                 version:

@@ -24,7 +24,7 @@ def follow_metrics(member: Member) -> Iterator[Family]:
     )
     yield gauge(
         "kvnode_follow_lag_seconds",
-        "Replication lag of this member behind the source; 0 if the cluster follows none.",
+        "How far this member lags behind the source; 0 if the cluster has no source.",
         relay.lag_s if relay else 0,
     )
     yield gauge(
