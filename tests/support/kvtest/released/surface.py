@@ -1,7 +1,8 @@
 """Lists what users' programs and manifests can name, one line for each thing.
 
-`make reference` adds new lines to ``tests/project/released/surface.txt``, and never removes one. A test
-checks that every recorded line still holds. Of the Python names, only those in the reference are added.
+``tests/project/released/surface.txt`` records these lines, and a test checks that each still holds.
+`make reference` adds new ones, and removes only those that the changelog gives an upgrade step. Of the Python
+names, only the documented ones count.
 """
 
 import inspect
@@ -11,11 +12,10 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from importlib.util import find_spec
 from pathlib import Path
 
 import click
-import kvclient
+import kvclient.aio
 import kvnode.pb
 import yaml
 from kvnode.rpc.gateway.routes import METHOD_OF_PATH
@@ -24,33 +24,36 @@ from kvoperator.plugin.app import plugin
 from kvtest.processes import ClusterProcesses
 from kvtools.ctl.app import kvctl
 
-__all__ = ["RECORD", "broken", "promised", "surface"]
+__all__ = ["RECORD", "broken", "promised", "surface", "unannounced"]
 
 RECORD = Path(__file__).parents[3] / "project/released/surface.txt"
 _ROOT = Path(kvclient.__file__).parents[2]
-#: Besides the names of ``kvclient`` itself: the classes that a client's attributes and methods return.
-_CLIENT_MODULES = ("aio", "auth", "cluster", "maintenance", "errors", "sync", "txn")
+_MODULES = (
+    *("kvclient", "kvclient.aio", "kvclient.errors", "kvclient.history", "kvclient.methods", "kvclient.sync"),
+    *("kvclient.txn", "kvtools.local", "kvtools.pytest_plugin"),
+)
+_PYTHON_PAGES = ("reference/python.md", "reference/history.md", "guides/local-cluster.md")
 _OPERATOR_COMMANDS = ("run", "agent snapshot", "agent restore", "agent archive", "agent detach")
 _PROBES = ("/health", "/version", "/metrics", "/livez", "/readyz")
 
 
 def surface() -> set[str]:
     commands = (_commands(kvctl(), "kvctl"), _commands(plugin(), "kubectl kv"))
-    parts = (_client(), _imports(), _messages(), _flags(), *commands, _served(), _resources(), _chart())
+    parts = (_client(), _messages(), _flags(), *commands, _served(), _resources(), _chart())
     return {line for part in parts for line in part}
 
 
 def promised(present: set[str]) -> set[str]:
     """The part of the surface that is recorded: all of it, except Python names that aren't documented."""
-    reference = (_ROOT / "docs/reference/python.md").read_text()
-    words = {*re.findall(r"\w+", reference), *re.findall(r"kvclient\.\w+", reference)}
+    pages = "".join((_ROOT / "docs" / page).read_text() for page in _PYTHON_PAGES)
+    words = set(re.findall(r"\w+", pages))
 
     def is_documented(line: str) -> bool:
-        kind, name, *rest = line.partition("(")[0].split()
-        if kind == "from":
-            return name in words and rest[-1] in words
-        return kind not in ("python", "call") or all(
-            each in words or "__" in each for each in name.split(".")
+        kind, name, *_ = line.partition("(")[0].split()
+        if kind not in ("python", "call") or name.startswith("kvclient.methods."):  # documented as a whole
+            return True
+        return all(
+            each in words or "__" in each for each in name.removeprefix("kvtools.pytest_plugin.").split(".")
         )
 
     return set(filter(is_documented, present))
@@ -61,27 +64,31 @@ def broken(recorded: set[str], present: set[str]) -> list[str]:
     calls = [line.split("(") for line in present if line.endswith(")")]
 
     def holds(line: str) -> bool:
-        if line.startswith("from "):
-            return _can_import(line)
         name, _, arguments = line.partition("(")
         return any(other == name and _takes(new, arguments) for other, new in calls)
 
     return sorted(line for line in recorded - present if not holds(line))
 
 
-def _can_import(statement: str) -> bool:
-    try:
-        exec(statement, {})
-    except ImportError:
-        return False
-    return True
+def unannounced(lost: list[str], present: set[str], changelog: str) -> list[str]:
+    """Return the lost lines that no table "Before you upgrade" names in backticks.
 
+    A table names a line by its last words, such as ``--old-flag`` or ``tls.oldField``. Earlier words, such as
+    ``v1alpha1`` or ``kvctl old-command``, stand for everything below them, if all of that is gone.
+    """
 
-def _imports() -> Iterator[str]:
-    for found in pkgutil.walk_packages(kvclient.__path__, "kvclient."):
-        if "._" not in found.name:
-            names = getattr(pkgutil.resolve_name(found.name), "__all__", ())
-            yield from (f"from {found.name} import {name}" for name in names)
+    def words(text: str) -> tuple[str, ...]:
+        return tuple(re.findall(r"[\w-]+", text.partition("(")[0]))
+
+    tables = re.findall(r"(?ms)^### Before you upgrade$(.*?)(?=^#|\Z)", changelog)
+    named = {words(span) for table in tables for span in re.findall(r"`([^`\n]+)`", table)}
+    remaining = {line[:end] for line in map(words, present) for end in range(1, len(line) + 1)}
+
+    def is_named(line: tuple[str, ...]) -> bool:
+        ends = [end for end in range(2, len(line) + 1) if end == len(line) or line[:end] not in remaining]
+        return any(line[start:end] in named for end in ends for start in range(end))
+
+    return [line for line in lost if not is_named(words(line))]
 
 
 def _takes(new: str, old: str) -> bool:
@@ -100,19 +107,20 @@ def _takes(new: str, old: str) -> bool:
 
 
 def _client() -> Iterator[str]:
-    found = {name for name in _CLIENT_MODULES if find_spec(f"kvclient.{name}")}
-    for path in ("kvclient", *(f"kvclient.{name}" for name in found)):
+    for path in _MODULES:
         module = pkgutil.resolve_name(path)
-        for name in module.__all__:
+        for name in getattr(module, "__all__", None) or filter(str.isupper, vars(module)):
             yield from _with_members(f"{path}.{name}", getattr(module, name))
-    if hasattr(kvclient.Client, "__aenter__"):  # it is the asynchronous client too
-        yield from _with_members("kvclient.Client", pkgutil.resolve_name("kvclient.aio.Client"))
+    for name, calls in vars(kvclient.aio.Client()).items():  # such as `client.auth`
+        if not name.startswith("_"):
+            path = f"kvclient.aio.Client.{name}"
+            yield from (line for line in _with_members(path, type(calls)) if f"{path}." in line)
 
 
 def _with_members(name: str, thing: object) -> Iterator[str]:
     yield from _python(name, thing)
     for base in getattr(thing, "__mro__", ()):
-        if base.__module__.startswith("kvclient"):
+        if base.__module__.startswith(("kvclient", "kvtools")):
             assigned = re.findall(r"self\.(\w+)(?:: [^=\n]+)? = ", inspect.getsource(base))
             for member in (*vars(base), *inspect.get_annotations(base), *assigned):
                 if re.fullmatch(r"[a-zA-Z]\w*|__a?(enter|exit|iter)__", member):
@@ -203,7 +211,13 @@ def _fields(schema: dict, path: str) -> Iterator[str]:
         yield from _fields(field, f"{path}.{name}")
 
 
+def _update_record() -> None:
+    recorded, present = set(RECORD.read_text().splitlines()), surface()
+    lost = broken(recorded, present)
+    owed = unannounced(lost, present, (_ROOT / "CHANGELOG.md").read_text())
+    lines = recorded.difference(lost).union(owed, promised(present))
+    RECORD.write_text("".join(f"{line}\n" for line in sorted(lines)))
+
+
 if __name__ == "__main__":
-    RECORD.write_text(
-        "".join(f"{line}\n" for line in sorted({*RECORD.read_text().splitlines(), *promised(surface())}))
-    )
+    _update_record()
