@@ -6,7 +6,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import kvclient
 import pytest
 from kvclient import ClientClosedError, TlsConfig, aio, sync
 from kvclient.txn import op_put
@@ -21,9 +20,8 @@ def other(single):
         yield client
 
 
-@pytest.mark.parametrize("kind", [sync.Client, kvclient.Client])
-def test_all_three_start_again(single, other, space, kind):
-    kv, told = kind(single.endpoints), []
+def test_all_three_start_again(single, other, space):
+    kv, told = sync.Client(single.endpoints), []
     view, registration = kv.view(space, callback=told.append), kv.registration(space + "me", "", ttl_s=600)
     watch = kv.watch(space)
     for _ in range(2):

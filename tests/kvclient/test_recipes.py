@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from kvclient import ClientClosedError, KvClientError, sync
-from kvclient.records import Change, Record
 from kvclient.txn import compare_value, op_delete, op_put
 from kvtest.commands import call_kvctl
 from kvtest.faulty_relay import FaultyRelay
@@ -206,9 +205,3 @@ def test_likely_mistakes_keep_their_results_and_warn(kv, space, caplog):
     assert all([kv.compare_and_swap(a, "", ""), kv.compare_and_swap(b, kv.get(b), "")])
     assert kv.txn([compare_value(a, "=", "other")])
     assert (caplog.text.count("no longer expires"), caplog.text.count(".succeeded")) == (2, 1)
-
-
-def test_a_change_that_an_earlier_release_pickled_has_no_previous_record():
-    change = Change.__new__(Change)
-    change.__setstate__([Record("k", b"", 2, 2, 1, 0), False])
-    assert pickle.loads(pickle.dumps(change)).previous is None

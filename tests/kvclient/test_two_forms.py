@@ -115,7 +115,7 @@ async def test_callbacks_get_all_changes_even_if_they_fail(client: aio.Client, s
             kv.watch(space, callback=in_task)
         with pytest.raises(ValueError, match="not both"):
             kv.watch(space, callback=print, timeout_s=1)
-    assert [record.name for record in caplog.records].count("kvclient.callbacks") == 4
+    assert [record.name for record in caplog.records].count("kvclient._services.callbacks") == 4
 
 
 async def test_a_callback_gets_a_write_that_follows_at_once(client: aio.Client, space: str) -> None:
@@ -158,7 +158,7 @@ def test_a_client_serves_one_event_loop_at_a_time(single: ClusterProcesses, spac
         run(client.get(space))
 
 
-@pytest.mark.parametrize("kind", [kvclient.Client, sync.Client, aio.Client])
+@pytest.mark.parametrize("kind", [sync.Client, aio.Client])
 def test_a_mock_takes_what_the_client_takes(kind: type) -> None:
     kv = mock.create_autospec(kind, instance=True)
     assert [name for name in dir(kind()) if name[0] != "_" and not hasattr(kv, name)] == []

@@ -16,7 +16,7 @@ __all__ = [
     "warn_of_unused_registration",
 ]
 
-logger = logging.getLogger("kvclient._mistakes")
+logger = logging.getLogger(__name__)
 
 
 def warn_of_denied_receipts(prefix: str) -> None:

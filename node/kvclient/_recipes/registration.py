@@ -26,7 +26,7 @@ from kvclient.txn import compare_lease, compare_mod, op_delete, op_put
 
 __all__ = ["REGISTRATION_TTL_S", "Registration"]
 
-logger = logging.getLogger("kvclient._registration")
+logger = logging.getLogger(__name__)
 
 REGISTRATION_TTL_S: Final = 10
 

@@ -36,7 +36,7 @@ from kvclient.txn import compare_create
 
 __all__ = ["OnLost", "Tenure"]
 
-logger = logging.getLogger("kvclient.tenure")
+logger = logging.getLogger(__name__)
 
 OnLost: TypeAlias = Callable[[], object]
 

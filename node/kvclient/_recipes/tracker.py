@@ -31,7 +31,7 @@ from kvclient.records import Record
 
 __all__ = ["STALE_AFTER_S", "Tracker"]
 
-logger = logging.getLogger("kvclient._tracker")
+logger = logging.getLogger(__name__)
 
 STALE_AFTER_S: Final = 10.0
 # Checks per ``stale_after_s``.  With several, an election or one lost answer doesn't make the state stale.

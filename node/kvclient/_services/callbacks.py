@@ -9,7 +9,7 @@ from kvclient._transport.connection import is_cancelled
 
 __all__ = ["check_callback", "notify", "notify_async"]
 
-logger = logging.getLogger("kvclient.callbacks")
+logger = logging.getLogger(__name__)
 
 
 def check_callback(name: str, callback: object, *, can_await: bool = True) -> None:

@@ -14,7 +14,7 @@ from kvclient.records import Change
 
 __all__ = ["NOT_ITERABLE", "CallingWatcher", "OnChange", "Watch", "log_failure"]
 
-logger = logging.getLogger("kvclient.changes")
+logger = logging.getLogger(__name__)
 
 OnChange: TypeAlias = Callable[[Change], object]
 

@@ -75,7 +75,7 @@ class ClusterCalls:
         except KvClientError as error:
             if error.code is not StatusCode.UNIMPLEMENTED:
                 raise
-            text = "this server has no readers; all members must run kvcluster 0.2.0 or later"
+            text = "this server has no readers; they need kvcluster"
             raise KvClientError(text, code=error.code) from error
 
     async def remove_member(

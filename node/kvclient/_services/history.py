@@ -1,17 +1,10 @@
-"""The identity of a cluster's history, and the times of its revisions.
+"""Asks for the identity of a cluster's history, and the times of its revisions."""
 
-A history is one sequence of revisions.  A restore or a recovery begins a new one, with a new ID.  A `Lineage`
-describes it: its ID, its parent, and a random ID for each leader's term.  A `Stamp` gives the time of a run
-of revisions.
-"""
-
-from bisect import bisect_right
 from datetime import UTC, datetime, timedelta
-from enum import Enum
-from typing import Final, NamedTuple, Self, TypeAlias
+from typing import Final, TypeAlias
 
 from kvnode.pb import history_pb2
-from kvnode.pb.history_pb2 import Hole, Lineage, Stamp
+from kvnode.pb.history_pb2 import Hole, Stamp
 from kvnode.status import StatusCode
 
 from kvclient import methods
@@ -20,16 +13,7 @@ from kvclient._transport.connection import Connections
 from kvclient.errors import KvClientError
 from kvclient.methods import Method, Req, Resp
 
-__all__ = [
-    "Ancestry",
-    "HistoryCalls",
-    "NoHistoryError",
-    "Position",
-    "UnknownTimeError",
-    "When",
-    "ancestry",
-    "position_of",
-]
+__all__ = ["HistoryCalls", "NoHistoryError", "UnknownTimeError", "When"]
 
 #: A datetime (local time if it has no zone), seconds since 1970, or an age by the cluster's clock.
 When: TypeAlias = datetime | timedelta | float
@@ -48,8 +32,7 @@ _REASONS: Final = {
 class NoHistoryError(KvClientError):
     """The store has no history ID and no times.
 
-    ``code`` is UNIMPLEMENTED for etcd and for members before 0.3.0, and FAILED_PRECONDITION for a cluster
-    that doesn't have feature level 2 yet.
+    ``code`` is UNIMPLEMENTED for etcd, and FAILED_PRECONDITION for a cluster below feature level 2.
     """
 
 
@@ -65,61 +48,6 @@ class UnknownTimeError(KvClientError):
         super().__init__(text, code=StatusCode.OUT_OF_RANGE)
         self.time_ms = time_ms
         self.hole = hole
-
-
-class Position(NamedTuple):
-    """A revision of one history.  Stores with the same position had the same keys at that revision."""
-
-    history_id: int
-    #: The random ID of the leader's term that made the revision, or 0 if the cluster has forgotten it.
-    term_id: int
-    revision: int
-
-    def __str__(self) -> str:
-        return f"{self.history_id:016x}-{self.term_id:016x}-{self.revision}"
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """Parse the output of ``str(position)``.  Raises ValueError."""
-        try:
-            history_id, term_id, revision = text.split("-")
-            return cls(int(history_id, 16), int(term_id, 16), int(revision))
-        except ValueError:
-            raise ValueError(f"{text!r} is not a position in a history") from None
-
-
-class Ancestry(Enum):
-    """How a position relates to a lineage.  Only ANCESTOR proves that the lineage continues it."""
-
-    ANCESTOR = "ancestor"
-    #: The cluster was created again, restored or recovered, or is a different cluster.
-    OTHER_HISTORY = "other history"
-    #: The history ID is the same, but the revision is missing or from another term, as after a volume was
-    #: rolled back or copied.
-    DIVERGED = "diverged"
-    #: The position is older than all terms that the cluster remembers.
-    UNKNOWN = "unknown"
-
-
-def position_of(lineage: Lineage, revision: int = 0) -> Position:
-    """Return the position of a revision, even a compacted one; the default is the latest revision."""
-    revision = revision or lineage.revision
-    if not 0 < revision <= lineage.revision:
-        raise ValueError(f"revision {revision} is not in a history that ends at {lineage.revision}")
-    after = bisect_right(lineage.terms, revision, key=lambda term: term.first_revision)
-    return Position(lineage.id, lineage.terms[after - 1].id if after else 0, revision)
-
-
-def ancestry(position: Position, lineage: Lineage) -> Ancestry:
-    """Tell whether ``lineage`` has passed through ``position``."""
-    if position.history_id != lineage.id:
-        return Ancestry.OTHER_HISTORY
-    if position.revision > lineage.revision:
-        return Ancestry.DIVERGED
-    term_id = position_of(lineage, position.revision).term_id
-    if not term_id or not position.term_id:
-        return Ancestry.UNKNOWN
-    return Ancestry.ANCESTOR if term_id == position.term_id else Ancestry.DIVERGED
 
 
 class HistoryCalls:
@@ -190,7 +118,7 @@ class HistoryCalls:
             return await self._connections.unary(method, request, timeout_s=timeout_s, endpoint=endpoint)
         except KvClientError as error:
             if error.code is StatusCode.UNIMPLEMENTED:
-                text = "this server records no times and no history ID; that needs kvcluster 0.3.0 or later"
+                text = "this server records no times and no history ID; that needs kvcluster"
             elif error.code is StatusCode.FAILED_PRECONDITION and type(error) is KvClientError:
                 text = error.text
             else:

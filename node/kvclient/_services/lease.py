@@ -29,7 +29,7 @@ from kvclient.tokens import token_metadata
 
 __all__ = ["HasLease", "LeaseCalls", "LeaseKeeper", "in_background", "stop_renewing"]
 
-logger = logging.getLogger("kvclient.lease")
+logger = logging.getLogger(__name__)
 
 _BACKOFF_S: Final = 0.1
 _MIN_PAUSE_S: Final = 0.5

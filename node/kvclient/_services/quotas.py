@@ -78,7 +78,7 @@ class QuotaCalls:
         except KvClientError as error:
             if error.code is not StatusCode.UNIMPLEMENTED:
                 raise
-            text = "this server has no quotas for prefixes; they need kvcluster 0.3.0 or later"
+            text = "this server has no quotas for prefixes; they need kvcluster"
             raise NoQuotasError(text, code=error.code, endpoint=error.endpoint) from error
 
 

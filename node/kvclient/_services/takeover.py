@@ -17,10 +17,11 @@ from kvnode.pb.history_pb2 import Lineage
 from kvnode.status import StatusCode
 
 from kvclient._base.tasks import in_background
-from kvclient._services.history import Ancestry, HistoryCalls, Position, ancestry, position_of
+from kvclient._services.history import HistoryCalls
 from kvclient._transport.connection import Connections
 from kvclient._transport.retry import is_temporary
 from kvclient.errors import ClientClosedError, KvClientError, WatchCanceledError
+from kvclient.history import Ancestry, Position, ancestry, position_of
 from kvclient.methods import RANGE, Method
 
 __all__ = ["FOLLOW_STATUS", "Origin"]

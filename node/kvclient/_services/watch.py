@@ -39,7 +39,7 @@ from kvclient.tokens import token_metadata
 
 __all__ = ["WatchBatch", "Watcher"]
 
-logger = logging.getLogger("kvclient.watch")
+logger = logging.getLogger(__name__)
 
 _FIRST_BACKOFF_S: Final = 0.05
 _MAX_BACKOFF_S: Final = 1.0

@@ -225,7 +225,7 @@ def _named_prefix(given: Access) -> str:
     # Without this error, the program's keys would move as soon as the Secret got the entry.
     if not (folder / PREFIX_ENTRY).exists():
         raise ValueError(
-            f"the Secret at {folder} names no prefix: its KVUser has none, or the operator is 0.6.0 or older."
+            f"the Secret at {folder} names no prefix, because its KVUser has none."
             f" Set the variable {PREFIX_ENTRY}"
         )
     return _read(folder, PREFIX_ENTRY)[0]

@@ -16,8 +16,8 @@ from functools import partial
 from typing import Final
 
 from kvclient._services.client import Client
-from kvclient._services.history import position_of
 from kvclient.errors import KvClientError
+from kvclient.history import position_of
 from kvnode.pb.history_pb2 import Lineage
 
 from kvtools.backup.archive import Archive

@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvclient._services.client import Client
-from kvclient._services.history import Ancestry, NoHistoryError, Position, ancestry
+from kvclient._services.history import NoHistoryError
 from kvclient.errors import ClientClosedError, CompactedError, KvClientError, PermissionDeniedError
+from kvclient.history import Ancestry, Position, ancestry
 from kvclient.keys import everything
 
 from kvtools.backup.archive import Archive, Manifest

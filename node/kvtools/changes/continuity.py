@@ -1,7 +1,7 @@
 """Proves that a source cluster still has the history from which a copy (a backup or a standby) was made.
 
 A cluster's ID doesn't prove it: the ID stays when a cluster is recreated with the same flags, or goes back to
-an older copy of its disks.  Run the check on each new connection, with a client from `kvclient.pinned`, which
+an older copy of its disks.  Run the check on each new connection, with a client from `pinned`, which
 never reconnects.
 """
 
@@ -14,8 +14,9 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from kvclient._services.client import Client
-from kvclient._services.history import Ancestry, NoHistoryError, Position, ancestry, position_of
+from kvclient._services.history import NoHistoryError
 from kvclient.errors import CompactedError, KvClientError
+from kvclient.history import Ancestry, Position, ancestry, position_of
 from kvclient.keys import everything, from_key
 from kvclient.methods import MEMBER_LIST
 from kvnode.pb.history_pb2 import HistoryStatusResponse, Lineage

@@ -16,7 +16,7 @@ from typing import Final
 from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError, OtherSourceError
-from kvclient._services.history import position_of
+from kvclient.history import position_of
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, FollowStatusResponse
 
 from kvtools.changes.continuity import (

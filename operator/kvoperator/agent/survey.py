@@ -13,8 +13,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from kvclient._services.history import Ancestry, Position, ancestry
 from kvclient.aio import Client
+from kvclient.history import Ancestry, Position, ancestry
 from kvnode.backoff import Backoff
 from kvnode.pb.history_pb2 import Lineage
 from kvtools.backup.jobs import retry

@@ -39,7 +39,7 @@ class ForkedProcess:
     """``python -m program``, with the methods of `subprocess.Popen` that tests need.
 
     Args:
-        program: kvnode or kvclient.
+        program: kvnode or kvtools.
         output: The file for the standard output, if that is not ``log``.
         checkout: Another checkout to take the program from.
         clock: The file of a `kvtest.bad_days.dates.Calendar`, and the seconds that the process is ahead.
@@ -60,6 +60,8 @@ class ForkedProcess:
         turn: int = 0,
     ) -> None:
         environment = dict(environment) | ({"PYTHONPATH": str(checkout / "node")} if checkout else {})
+        if program == "kvtools" and checkout and (checkout / "node/kvclient/__main__.py").exists():
+            program = "kvclient"  # where that release has kvctl
         self._program = program
         self.returncode: int | None = None
         self._reaping = threading.Lock()

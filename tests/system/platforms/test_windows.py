@@ -14,7 +14,7 @@ def test_the_tools_work(tmp_path, tour, python_for):
         assert tour([python_for("windows")], cluster.endpoints[0]) == "win32"
 
 
-@pytest.mark.parametrize("command", ["kvnode", "kvclient dev", "kvclient hashkv ."])
+@pytest.mark.parametrize("command", ["kvnode", "kvtools dev", "kvtools hashkv ."])
 def test_one_sentence_says_that_members_need_wsl(tmp_path, python_for, command):
     arguments = [python_for("windows"), "-m", *command.split()]
     done = subprocess.run(arguments, cwd=tmp_path, input="", capture_output=True, text=True)

@@ -19,9 +19,10 @@ from itertools import islice
 from typing import Final
 
 from kvclient._services.client import Client
-from kvclient._services.history import Ancestry, NoHistoryError, ancestry, position_of
+from kvclient._services.history import NoHistoryError
 from kvclient._services.pinned import ConnectionLostError, pinned
 from kvclient.errors import KvClientError
+from kvclient.history import Ancestry, ancestry, position_of
 from kvclient.keys import prefix as prefix_range
 from kvnode.pb.history_pb2 import HistoryStatusResponse
 from kvnode.status import StatusCode

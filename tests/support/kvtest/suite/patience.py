@@ -7,7 +7,6 @@ do the fixtures that tests share, unless they pass `kvtest.processes.PATIENT_FLA
 
 from collections.abc import Iterator
 
-import kvclient
 import pytest
 from kvclient import aio, sync
 from kvtest import processes
@@ -30,6 +29,6 @@ def _patience(request: pytest.FixtureRequest) -> Iterator[None]:
 def _lengthen_timeouts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(processes, "default_flags", processes.PATIENT_FLAGS)
     patch.setattr(session, "_DEFAULT_TIMEOUT_S", DEADLINE_S)
-    for client in (kvclient.Client, aio.Client, sync.Client):
+    for client in (aio.Client, sync.Client):
         for name in ("timeout_s", "dial_timeout_s"):
             patch.setitem(client.__init__.__kwdefaults__, name, DEADLINE_S)

@@ -1,4 +1,4 @@
-"""A program for the second release, whose ``kvclient.Client`` was synchronous.  Don't modernize it."""
+"""A program that calls the synchronous client, also from coroutines."""
 
 import asyncio
 import sys

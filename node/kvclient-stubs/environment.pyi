@@ -1,1 +1,0 @@
-from kvclient._transport.environment import *

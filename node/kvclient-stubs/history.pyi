@@ -1,1 +1,0 @@
-from kvclient._services.history import *

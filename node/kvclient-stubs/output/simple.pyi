@@ -1,1 +1,0 @@
-from kvtools.output.simple import *

@@ -1,1 +1,0 @@
-from kvclient._base.real_time import *

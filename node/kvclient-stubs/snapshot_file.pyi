@@ -1,1 +1,0 @@
-from kvtools.snapshot_file import *
