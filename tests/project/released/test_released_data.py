@@ -5,7 +5,9 @@
 
 import re
 import subprocess
+from base64 import b64decode
 from collections.abc import Iterator
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -15,9 +17,10 @@ from kvnode.storage.directory.layout import HOME
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError
 from kvnode.storage.seal import read_seal
+from kvtest.commands import call_kvctl
 from kvtest.processes import MemberProcess
 from kvtest.released.checkouts import RELEASES, RELEASES_0_1, released_kvnode
-from kvtest.released.data import NAME, connect, contents, extract
+from kvtest.released.data import EXPORTS, NAME, connect, contents, extract
 from kvtools.offline import restore_snapshot
 
 
@@ -70,6 +73,36 @@ def test_a_snapshot_is_restored(member: MemberProcess, tmp_path: Path, release: 
     restore(member)
     member.restart()
     assert contents(member) == expected
+
+
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index("ef515926") :])
+def test_a_backup_archive_is_restored(member: MemberProcess, tmp_path: Path, release: str) -> None:
+    expected = extract(release, tmp_path)
+    (tmp_path / "snapshot").unlink()
+    for command in (["verify"], ["restore", f"--snapshot-file={tmp_path / 'snapshot'}"]):
+        done = call_kvctl([], "backup", *command, str(tmp_path / "archive"))
+        assert done.code == 0, done
+    restore(member)
+    member.restart()
+    assert contents(member) == expected
+
+
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index("ef515926") :])
+def test_exported_keys_are_imported(member: MemberProcess, tmp_path: Path, release: str) -> None:
+    last = [found for name, found in extract(release, tmp_path).items() if name.startswith("revision")][-1]
+    expected = {b64decode(pair["key"]): b64decode(pair.get("value", "")) for pair in last["kvs"]}
+    member.wipe()
+    member.restart()
+    for name, (*options, prefix) in EXPORTS.items():
+        under = [f"--under={prefix}"] if options else []
+        done = call_kvctl([member.client_url], "import", "--yes", str(tmp_path / name), *under)
+        assert done.code == 0, done
+        with connect(member) as call:
+            pairs = call("KV/DeleteRange", key=b"\0", range_end=b"\0", prev_kv=True).prev_kvs
+        found = {
+            pair.key: sha256(pair.value).digest() if len(pair.value) > 100 else pair.value for pair in pairs
+        }
+        assert found == {key: value for key, value in expected.items() if key.startswith(prefix.encode())}
 
 
 @pytest.mark.parametrize("release", RELEASES_0_1)

@@ -1,7 +1,8 @@
 """Makes the archives in ``tests/project/released/data``, with the real programs of each release.
 
-Usage: ``python -m kvtest.released.data [RELEASE...]``. Run it once for each new release. An archive has a
-data directory, a snapshot, and what the member answered when it had exactly that data.
+Usage: ``python -m kvtest.released.data RELEASE``. Run it once for each new release. An archive has a
+data directory, a snapshot, and what the member answered when it had exactly that data. The newest also have a
+backup archive and exported keys.
 """
 
 import hashlib
@@ -22,12 +23,14 @@ from kvnode.pb import auth_pb2
 from kvnode.pb import rpc_pb2 as rpc
 from kvtest.documents import ROOT
 from kvtest.processes import MemberProcess
-from kvtest.released.checkouts import RELEASES, released_kvnode
-from kvtest.waiting import DEADLINE_S
+from kvtest.released.checkouts import released_kvnode
+from kvtest.waiting import DEADLINE_S, wait_until
 
-__all__ = ["NAME", "Calls", "connect", "contents", "extract"]
+__all__ = ["EXPORTS", "NAME", "Calls", "connect", "contents", "extract"]
 
 NAME = "released"
+#: The arguments of `kvctl export` for each file.
+EXPORTS = {"export.json": [""], "export.yaml": [""], "nested.json": ["--nested", "app/"]}
 _ARCHIVES = ROOT / "tests" / "project/released" / "data"
 _PASSWORDS = {"root": "root's password", "reader": "reader's password"}
 _LEASES = (0x1EA5E, 0x2EA5E)
@@ -146,11 +149,21 @@ def _make(release: str, scratch: Path) -> None:
     member.restart(is_clean=True)  # LevelDB now has a table as well
     [unsynced] = member.data_dir.glob("state-1/*.log")
     synced_bytes = unsynced.stat().st_size
-    with connect(member) as call:
-        _write_tail(call)
+    program = [*command[:-2], "-c", "from kvtools.ctl import main; main()"]
+    kvctl = [*program, "--endpoints", member.client_url, f"--user=root:{_PASSWORDS['root']}"]
+    backup = scratch / "archive"
+    with subprocess.Popen([*kvctl, "backup", "run", backup, "--continuous", "--interval=0.2s"]) as archiver:
+        wait_until(lambda: any(backup.rglob("*.json")), what="the first snapshot")
+        with connect(member) as call:
+            _write_tail(call)
+            last_note = f"origin-*-{call('Auth/AuthStatus').authRevision}-*-*"
+        wait_until(lambda: any(backup.rglob(last_note)), what="the last users are archived")
+        archiver.terminate()
+    assert archiver.returncode == 0
     (scratch / "contents.json").write_text(json.dumps(contents(member), indent=1))
-    kvctl = [*command[:-1], "kvclient", "--endpoints", member.client_url, f"--user=root:{_PASSWORDS['root']}"]
     subprocess.run([*kvctl, "snapshot", "save", scratch / "snapshot"], check=True)
+    for name, options in EXPORTS.items():
+        subprocess.run([*kvctl, "export", *options, scratch / name], check=True)
     member.kill()
     # As after a power failure, only the Raft log has the last writes.
     assert unsynced.stat().st_size > synced_bytes
@@ -159,11 +172,10 @@ def _make(release: str, scratch: Path) -> None:
         info_log.unlink()
     _ARCHIVES.mkdir(exist_ok=True)
     with tarfile.open(_ARCHIVES / f"{release}.tar.gz", "w:gz") as archive:
-        for name in (member.data_dir.name, "snapshot", "contents.json"):
+        for name in (member.data_dir.name, "snapshot", "archive", *EXPORTS, "contents.json"):
             archive.add(scratch / name, name)
 
 
 if __name__ == "__main__":
-    for wanted in sys.argv[1:] or RELEASES:
-        with tempfile.TemporaryDirectory() as folder:
-            _make(wanted, Path(folder))
+    with tempfile.TemporaryDirectory() as folder:
+        _make(sys.argv[1], Path(folder))
