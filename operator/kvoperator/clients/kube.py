@@ -25,7 +25,7 @@ from kvoperator.errors import (
     KubeRefusedError,
     KubeUnavailableError,
 )
-from kvoperator.model.names import API_VERSION, FIELD_MANAGER
+from kvoperator.model.names import API_VERSION, FIELD_MANAGER, is_name
 
 __all__ = [
     "CLAIMS",
@@ -97,14 +97,24 @@ class ResourceType:
         _BY_KIND.setdefault(self.kind, self)
 
     def path(self, namespace: str | None, name: str | None = None, subresource: str = "") -> str:
-        """The path of an object, or of all objects in a namespace or everywhere."""
+        """The path of an object, or of all objects in a namespace or everywhere.
+
+        Raises:
+            KubeRefusedError: a name would lead to another object's path.
+        """
         path = "/api/v1" if self.api_version == "v1" else f"/apis/{self.api_version}"
         if namespace:
-            path += f"/namespaces/{quote(namespace)}"
+            path += f"/namespaces/{_segment(NAMESPACES, namespace)}"
         path += f"/{self.plural}"
         if name is not None:
-            path += f"/{quote(name)}"
+            path += f"/{_segment(self, name)}"
         return f"{path}/{subresource}" if subresource else path
+
+
+def _segment(resource: ResourceType, name: str) -> str:
+    if not is_name(name):
+        raise KubeRefusedError(f"{name[:300]!r} is not a valid name of a {resource.kind}", code=400)
+    return quote(name, safe="")
 
 
 CLUSTERS: Final = ResourceType(API_VERSION, "kvclusters", "KVCluster")

@@ -177,6 +177,11 @@ ANNOTATION_INSTALLED_VERSION: Final = f"{GROUP}/installed-version"
 """On the operator's Lease, which outlives upgrades: the version first installed, if 0.3.0 or later."""
 
 
+def is_name(text: str) -> bool:
+    """Whether the text can stand for one object in a URL. With a slash or as dots, it would be a path."""
+    return 0 < len(text) <= 253 and text not in (".", "..") and "/" not in text and "%" not in text
+
+
 def pod_name(cluster: str, ordinal: int) -> str:
     return f"{cluster}-{ordinal}"
 

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable, Mapping
 
+from kvoperator.model.names import is_name
+
 __all__ = ["Reader", "SpecError"]
 
 
@@ -73,6 +75,16 @@ class Reader:
         if value is None:
             raise SpecError(self.path(name), None, "set")
         return value
+
+    def reference(self, name: str) -> str | None:
+        """The name of another object in the same namespace."""
+        value = self.text(name)
+        if value is not None and not is_name(value):
+            raise SpecError(self.path(name), value, "the name of an object in this namespace, not a path")
+        return value
+
+    def required_reference(self, name: str) -> str:
+        return self.reference(name) or self.required_text(name)
 
     def scalar(self, name: str) -> str | None:
         """A string or a number, as text. Quantities may be either."""

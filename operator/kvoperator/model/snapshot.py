@@ -122,9 +122,9 @@ def parse_snapshot_spec(spec: Mapping[str, object]) -> SnapshotSpec:
     template = reader.section("podTemplate")
     pod = read_pod(template)
     return SnapshotSpec(
-        cluster_name=reader.section("clusterRef").required_text("name"),
+        cluster_name=reader.section("clusterRef").required_reference("name"),
         active_deadline_s=reader.integer("activeDeadlineSeconds", 3600),
-        pvc_claim=place.required_text("claimName") if kind == "pvc" else None,
+        pvc_claim=place.required_reference("claimName") if kind == "pvc" else None,
         s3=None if kind == "pvc" else read_s3_bucket(place, kind),
         folder=folder,
         is_compressed=target.choice("compression", ("None", "Zstd"), "None") == "Zstd",

@@ -119,9 +119,9 @@ def read_tls(reader: Reader, cluster: str) -> TlsSpec | None:
         return None
     host_name = peer.text("hostName")
     if managed is None:
-        for_clients = client.required_text("secretName")
-        for_peers = peer.required_text("secretName")
-        for_operator = operator.text("secretName") or for_clients
+        for_clients = client.required_reference("secretName")
+        for_peers = peer.required_reference("secretName")
+        for_operator = operator.reference("secretName") or for_clients
     else:
         suffix = managed.issuer.suffix if managed.issuer is not None else ""
         for_clients = server_secret(cluster) + suffix

@@ -55,11 +55,11 @@ def parse_user_spec(user: Mapping[str, Any]) -> UserSpec:
         prefix=_prefix(reader),
         has_password=reader.choice("login", ("Password", "Certificate"), "Password") == "Password",
         password_source=(
-            (source.required_text("name"), source.text("key") or "password")
+            (source.required_reference("name"), source.text("key") or "password")
             if reader.has("passwordSecretRef")
             else None
         ),
-        certificate_source=reader.section("certificateSecretRef").text("name"),
+        certificate_source=reader.section("certificateSecretRef").reference("name"),
         is_certificate_anonymous=reader.boolean("anonymousCertificate", False),
         grace_s=reader.integer("passwordGracePeriodSeconds", _DEFAULT_GRACE_S),
         secret_name=secret_name_of(user),
