@@ -4,7 +4,6 @@ Members, clients and the operator share this reader, so that they all find the s
 """
 
 import base64
-import codecs
 import re
 from collections.abc import Iterator
 
@@ -68,8 +67,9 @@ def needs_password(content: bytes) -> bool:
 
 
 def _text(content: bytes) -> str:
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = content.decode("utf-16" if is_utf16 else "utf-8", "replace").replace("\ufeff", "")
+    text = content.decode(errors="replace").replace(
+        "\ufeff", ""
+    )  # Joined files have several byte order marks.
     return re.sub(r"(?m)^[ \t]*#.*", "", text)
 
 

@@ -17,7 +17,7 @@ async def problems_by_member(
     async def ask(endpoint: str) -> dict[int, str]:
         try:
             return await client.cluster.problems(endpoint=endpoint, timeout_s=timeout_s)
-        except KvClientError:  # also from etcd, and from members up to 0.6.0
+        except KvClientError:  # also from etcd
             return {}
 
     answers = await asyncio.gather(*map(ask, endpoints))

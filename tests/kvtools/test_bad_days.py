@@ -13,6 +13,8 @@ from kvtest.released.checkouts import unpack
 pytestmark = pytest.mark.timeout(900)
 
 _STANDBY = "kvcluster write start-follower settle start-standby-archiver settle"
+#: Releases in which the randomized test must find known faults.
+FAULTY = {"0.2.0": "2184b70", "0.3.0": "b4ff4e1e"}
 #: Stories, each with the rule that version 0.3.0 breaks in it.
 FAULTS_OF_0_3 = [
     ("restore-is-usable", "kvcluster+auth+tls+bucket+key+2^32 write:4 night wait:year drill"),
@@ -31,7 +33,7 @@ FAULTS_OF_0_3 = [
 @pytest.fixture(scope="module")
 def released(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     directory = tmp_path_factory.mktemp("released")
-    return {name: unpack(commit, directory) for name, commit in RELEASES.items()}
+    return {name: unpack(commit, directory) for name, commit in (RELEASES | FAULTY).items()}
 
 
 def decide(story: str, directory: Path, settings: Settings) -> Outcome:
@@ -64,7 +66,7 @@ def test_a_random_story_breaks_no_rule(seed: int, tmp_path: Path, released: dict
 @pytest.mark.outside
 def test_a_released_archive_is_continued_and_restored(tmp_path: Path, released: dict[str, Path]) -> None:
     story = (
-        "0.2.0 add-user write start-archiver settle lease write:4 check kill-archiver write:2"
+        "0.10.0 add-user write start-archiver settle lease write:4 check kill-archiver write:2"
         " upgrade-tools start-archiver write:2 check upgrade-source delete-user lease write:2"
     )
     assert passed_checks(story, tmp_path, released)["window-is-one-history"] >= 3
@@ -83,7 +85,7 @@ def test_a_released_archive_is_continued_and_restored(tmp_path: Path, released: 
 def test_a_released_standby_goes_on_and_takes_over(
     upgrade: str, tmp_path: Path, released: dict[str, Path]
 ) -> None:
-    story = f"0.2.0 add-user write start-follower settle lease write:4 {upgrade} add-user write:2 switch"
+    story = f"0.10.0 add-user write start-follower settle lease write:4 {upgrade} add-user write:2 switch"
     checks = passed_checks(story, tmp_path, released)
     assert checks["must-switch"]
     assert checks["switch-is-true"]
@@ -111,7 +113,7 @@ def test_a_clock_step_that_the_archiver_has_missed_costs_only_the_overlap(tmp_pa
     [
         "kvcluster+2^63 write start-follower settle write switch",
         "kvcluster add-user start-follower settle switch delete-user switch",
-        "0.2.0+level1 write start-follower settle upgrade-source upgrade-tools switch",
+        "0.10.0+level1 write start-follower settle upgrade-source upgrade-tools switch",
     ],
 )
 @pytest.mark.outside

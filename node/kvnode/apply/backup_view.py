@@ -6,10 +6,6 @@ A restored cluster is a new cluster.  It must accept writes, even if the origina
 needs its own *history*, a timeline of revisions with a unique ID, so the backup marks the original's history
 as ended.
 
-These edits are made during the backup because the restore tool may be version 0.1.0, which would copy the
-records unchanged.  Each member would then begin to act on them when it is upgraded, at a different time than
-the others.
-
 A *stamp* is a record with the leader's time.  The *seal* is the commit record of the last write batch.
 """
 

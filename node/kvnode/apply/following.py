@@ -351,7 +351,7 @@ class Following:
                 state.fenced_by, state.replaced_by = 0, ""
         elif state.fenced_by not in (0, owner):
             raise FollowRefusedError(f"the source was already switched to {state.replaced_by}")
-        # Older replicators fence with a CORRUPT alarm, so this may be another switch's fence.
+        # Behind a proxy, a replicator fences with a CORRUPT alarm, so this may be another switch's fence.
         elif self._cluster.alarms.corrupt_members:
             raise FollowRefusedError("the source has a CORRUPT alarm")
         elif state.phase in _ACTIVE_PHASES:

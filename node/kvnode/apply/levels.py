@@ -8,10 +8,8 @@ above its own.  So no member ever skips a command that others apply.
 To add a kind of command, raise ``FEATURE_LEVEL`` and list the kind in ``COMMAND_LEVELS``.  A known command
 that gets a new meaning needs a new kind.
 
-Backups need care, because the tools of 0.1.0 restore a snapshot without checking its level.  A backup
-therefore stores no level (see ``backup_view``), and may contain only records that an older member understands
-or can safely ignore.  If a new level adds other records, raise the version of the snapshot format too, so
-that old tools refuse the file.
+A backup stores no level (see ``backup_view``).  If a new level adds records that the previous release can't
+safely ignore, raise the version of the snapshot format too, so that its tools refuse the file.
 """
 
 import struct
@@ -37,7 +35,7 @@ __all__ = [
     "encode_level",
 ]
 
-#: The highest level that this program understands.  Version 0.1.0 has level 0.
+#: The highest level that this program understands.
 #: Level 1 adds the commands FEATURE_LEVEL and FOLLOW, and readers (permanent learners).
 #: Level 2 adds the history's identity and times, fences with owners, and quotas for prefixes.
 FEATURE_LEVEL: Final = 2
@@ -51,7 +49,7 @@ COMMAND_LEVELS: Final[dict[int, int]] = {
     CommandKind.QUOTA_DELETE: HISTORY_LEVEL,
     CommandKind.QUOTA_COUNT: HISTORY_LEVEL,
 }
-#: The level of a membership change that adds a reader.  Version 0.1.0 skips such a change as malformed.
+#: The level of a membership change that adds a reader.
 READER_LEVEL: Final = 1
 
 LEVEL_KEY: Final = meta_key("feature_level")

@@ -326,7 +326,7 @@ def write_members(batch: WriteBatch, cluster_id: int, members: Sequence[MemberRe
 
 
 def _reader_field(is_reader: bool) -> dict[str, bool]:
-    # The field is omitted for non-readers, whose encoding must stay as version 0.1.0 writes it.
+    # The field is omitted for non-readers, because all members must store the same bytes.
     return {"is_reader": True} if is_reader else {}
 
 

@@ -176,9 +176,7 @@ def _create_directory(
         try:
             directory.begin_restore()
             with closing(directory.create(identity, genesis(voters), fill)) as opened:
-                if ClusterLevel(opened.state_engine).level:
-                    # Keep version 0.1.0 out: it would skip the commands of higher feature levels.
-                    directory.lock_out_version_0_1()
+                ClusterLevel(opened.state_engine)  # refuses the data of a higher feature level
             directory.end_restore()
         except BaseException:
             directory.delete_databases()

@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from kvnode.cli.data_dir import data_dir_of, has_data
 from kvnode.cli.default_host import default_host
 from kvnode.cli.flags import FLAGS, SWITCHED_GATES, CommandLine, FlagError
-from kvnode.cli.old_releases import data_dir_of, has_data
 from kvnode.config.flag import ConfigError, Flag, Treatment
 from kvnode.config.node import FLAG_OF_FIELD, NodeConfig
 from kvnode.config.settings import InitialClusterState
@@ -33,9 +33,7 @@ def assemble(line: CommandLine, program: str = "kvnode") -> NodeConfig:
         return NodeConfig(
             **values,
             root_password=line.root_password,
-            replaces_etcd=line.replaces_etcd,
             runs_as_etcd=line.replaces_etcd or program == "etcd",
-            unprotected=line.unprotected,
         )
     except ConfigError as error:
         if not error.field:

@@ -50,10 +50,6 @@ class CommandLine(NamedTuple):
     root_password: str = ""
     #: Whether this is the image ``kvcluster-etcd``.
     replaces_etcd: bool = False
-    #: The error message if Bitnami's variables, such as ETCD_ROOT_PASSWORD, ask for a protection that can't
-    #: be given.  A new cluster fails with this error.  A cluster from before 0.4.0 ignores the variables, and
-    #: logs the message as a warning.
-    unprotected: str = ""
 
 
 def flags_by_section() -> dict[str, list[Flag]]:

@@ -42,8 +42,6 @@ def log_start(config: NodeConfig, line: CommandLine) -> None:
         )
     if line.corrected:
         logger.warning("replaced values that can't be used as given", extra={"values": line.corrected})
-    if line.unprotected:
-        logger.warning("NOT PROTECTED by Bitnami's variables, which are ignored: %s", line.unprotected)
     if line.unknown_keys:
         logger.warning(
             "ignored unknown keys in the configuration file",

@@ -67,10 +67,7 @@ def make_member_folder(paths: DataPaths) -> None:
 
 
 def set_imported_aside(data_dir: Path, wal_dir: Path | None) -> None:
-    """Rename etcd's files after their import: they are outdated, but a backup of them would look valid.
-
-    Version 0.4.0 can still use the directory after each step.
-    """
+    """Rename etcd's files after their import: they are outdated, but a backup of them would look valid."""
     if not (marker := data_dir / IMPORT_MARKER).exists():
         return
     if (database := data_dir / DATABASE).exists():

@@ -33,7 +33,7 @@ def step(state: RaftState, message: Message) -> None:
             raise ImpossibleMessageError(
                 f"member {message.from_id:x} says that this one has entry {message.leader_commit}, but its"
                 f" log ends at {state.log.last_index}. The disk has lost writes or is an old copy, so this"
-                " member asks for the entries again. A leader of 0.4.0 or earlier must be restarted for that"
+                " member asks for the entries again"
             )
         _record_leader_contact(state, message)
         handle_heartbeat(state, message)

@@ -51,8 +51,7 @@ class AppendEntriesResponse(NamedTuple):
     the ``prev_index`` that did not match.  ``reject_hint`` is the highest index at which the logs may agree,
     and ``hint_term`` is the term of the sender's entry there (0 if not known).
 
-    A rejection of index 0 asks the leader to find out again where the logs agree.  Versions up to 0.4.0
-    ignore it.
+    A rejection of index 0 asks the leader to find out again where the logs agree.
     """
 
     from_id: MemberId

@@ -36,7 +36,6 @@ class PeerSide:
     state: State
     calls: Calls
     snapshots: Snapshots
-    is_new_cluster: bool
 
     def __init__(self, identity: Identity, stats: MemberStats, on_removed: Callable[[], None]) -> None:
         self.cluster_id = identity.cluster_id
@@ -89,7 +88,7 @@ class PeerSide:
         self.consensus.wake()
 
     def describe_cluster(self) -> bytes:
-        return describe_cluster(self.cluster_id, self.consensus.replica, is_new_cluster=self.is_new_cluster)
+        return describe_cluster(self.cluster_id, self.consensus.replica)
 
     def handle_call(self, method: str, payload: bytes) -> Coroutine[Any, Any, bytes]:
         return self.calls.answer(method, payload)
@@ -98,7 +97,7 @@ class PeerSide:
         await self.snapshots.receive(message, chunks)
 
 
-def describe_cluster(cluster_id: int, replica: Replica, *, is_new_cluster: bool) -> bytes:
+def describe_cluster(cluster_id: int, replica: Replica) -> bytes:
     """Return the membership as JSON, and which of its members have ever run.
 
     A member has run if it has published its client URLs.  If it crashed before that, a leader may still know
@@ -120,6 +119,5 @@ def describe_cluster(cluster_id: int, replica: Replica, *, is_new_cluster: bool)
             "members": [record._asdict() for record in membership.sorted()],
             "removed": sorted(membership.removed),
             "started": sorted(started),
-            "is_new_cluster": is_new_cluster,
         }
     ).encode()

@@ -15,11 +15,10 @@ import google_crc32c
 from kvnode.base.pieces import add_piece
 
 __all__ = [
+    "ABILITIES",
     "FRAME_HEAD_BYTES",
     "FRAME_LIMIT_BYTES",
     "HELLO_LIMIT_BYTES",
-    "KNOWS_EARLY_ELECTIONS",
-    "NEEDS_NO_SHA256",
     "PING",
     "REQUEST_HEAD",
     "RESPONSE_HEAD",
@@ -39,15 +38,14 @@ _LENGTH_BYTES: Final = _LENGTH.size
 REQUEST_HEAD = struct.Struct(">QH")
 #: At the start of a RESPONSE's body: call ID, status code.
 RESPONSE_HEAD = struct.Struct(">QB")
-#: The body of a RESPONSE that asks the caller for a new connection.  No call has the ID 0, so members before
-#: version 0.3.0 ignore it.
+#: The body of a RESPONSE that asks the caller for a new connection.  No call has the ID 0.
 RETIRE: Final = RESPONSE_HEAD.pack(0, 0) + b"retire"
 
 #: Bytes of a frame before its body: length, checksum and type.
 FRAME_HEAD_BYTES: Final = _HEAD.size
 
 #: The name of the ping call.  A member responds at once with its ``Hello.signature``, which identifies its
-#: process.  Version 0.1.0 responds with an empty body.
+#: process.
 PING = "ping"
 
 #: Only a broken or hostile peer sends a larger frame: the largest valid one is an AppendEntries with
@@ -58,12 +56,9 @@ FRAME_LIMIT_BYTES = 256 * 2**20
 #: The limit until a peer has identified itself: its HELLO only names a few URLs.
 HELLO_LIMIT_BYTES = 64 * 2**10
 
-#: Follows the feature level in a WELCOME, from members that check a peer's snapshot without its SHA-256.
-#: Members up to 0.8.0 neither send nor read it.
-NEEDS_NO_SHA256 = b"\1"
-#: Follows that, from members whose clients lose nothing if a silent leader is replaced before the election
-#: timeout.  Members up to 0.9.0 neither send nor read it.
-KNOWS_EARLY_ELECTIONS = b"\1"
+#: Follows the feature level in a WELCOME.  The bytes say that a member needs no SHA-256 for a peer's
+#: snapshot, and that it is prepared for early elections.  Members refuse a peer that lacks them.
+ABILITIES: Final = b"\1\1"
 
 
 class FrameType(IntEnum):

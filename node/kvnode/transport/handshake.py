@@ -25,7 +25,7 @@ class Purpose(StrEnum):
     """What a connection is for."""
 
     RAFT = "raft"
-    #: A second connection for small Raft messages.  Only members of feature level 1 or higher know it.
+    #: A second connection for small Raft messages.
     CONTROL = "control"
     SNAPSHOT = "snapshot"
     #: A process without an identity yet asks for the membership.
@@ -82,9 +82,9 @@ class Hello:
     """Where members that don't know the caller yet can reach it."""
     version: int = PROTOCOL_VERSION
     process_id: int = 0
-    """A random number for each start of a member.  Version 0.1.0 neither sends nor reads it."""
+    """A random number for each start of a member."""
     election_timeout_ms: int = 0
-    """The caller's ``--election-timeout``.  Up to 0.8.0, members neither send nor read it."""
+    """The caller's ``--election-timeout``."""
 
     @property
     def signature(self) -> bytes:
@@ -117,11 +117,11 @@ class Hello:
                 to_id=int(fields["to_id"]),
                 peer_urls=tuple(str(url) for url in fields["peer_urls"]),
                 version=int(fields["version"]),
-                process_id=int(fields.get("process_id", 0)),
-                election_timeout_ms=int(fields.get("election_timeout_ms", 0)),
+                process_id=int(fields["process_id"]),
+                election_timeout_ms=int(fields["election_timeout_ms"]),
             )
         except _UNREADABLE as error:
-            raise HelloError(f"malformed hello: {error}") from error
+            raise HelloError(f"malformed hello, or one of a version before 0.10.0: {error}") from error
         if hello.version != PROTOCOL_VERSION:
             raise HelloError(f"peer protocol version {hello.version}, this member speaks {PROTOCOL_VERSION}")
         return hello

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from kvtools.backup.clock import PRECISION_MS
 from kvtools.backup.holes import ClockHole, clock_jumps, outages
+from kvtools.backup.legacy import GENERATIONS_MARKER
 from kvtools.backup.names import (
     FORMAT_VERSION,
     Segment,
@@ -36,7 +37,6 @@ from kvtools.backup.notes import (
 from kvtools.backup.refusal import refusal
 from kvtools.backup.window import Point, Window, time_text
 from kvtools.changes.errors import BackupError, ForeignArchiveError
-from kvtools.old_releases import GENERATIONS_MARKER
 from kvtools.stores import Entry
 
 __all__ = ["Catalog", "Point", "Segment", "Snapshot", "Window", "time_text"]

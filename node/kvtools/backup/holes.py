@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator
 from itertools import pairwise
 
 from kvtools.backup.clock import is_ahead
+from kvtools.backup.legacy import max_segment_pause_ms
 from kvtools.backup.names import Segments
 from kvtools.backup.notes import Hole
-from kvtools.old_releases import max_segment_pause_ms
 
 __all__ = ["ClockHole", "clock_jumps", "merged", "outages"]
 

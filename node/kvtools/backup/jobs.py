@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
+from kvnode.backoff import Backoff
+
 from kvtools.backup.claims import SupersededError
 from kvtools.backup.status import FAILURES, Status
 from kvtools.changes.errors import ForeignArchiveError
@@ -20,16 +22,17 @@ async def retry(
     status: Status, job: str, work: Callable[[], Awaitable[T]], max_wait_s: float = _MAX_RETRY_S
 ) -> T:
     """Retry the work until it succeeds, and show its errors in the status."""
-    wait_s = _FIRST_RETRY_S
+    backoff = Backoff(_FIRST_RETRY_S, max_wait_s)
     while True:
         try:
             result = await work()
         except (ForeignArchiveError, SupersededError):
             raise
         except FAILURES as error:
-            wait_s = min(2 * wait_s, max_wait_s) if job in status.errors else _FIRST_RETRY_S
+            if job not in status.errors:
+                backoff.reset()
             status.note_failure(job, error)
         else:
             status.note_success(job)
             return result
-        await asyncio.sleep(wait_s)
+        await asyncio.sleep(backoff.take_s())

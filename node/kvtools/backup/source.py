@@ -53,7 +53,7 @@ class BarrierRecorder:
     async def update(self) -> None:
         """Ask the cluster, and record what has changed."""
         status = await _follow_status(self._client)
-        # Older members (below feature level 2) don't report a fence in their status; they store it as an
+        # Below feature level 2, and on etcd, a fence is not in the status; it is stored as an
         # alarm.  `has_rival` looks for a fence of any other owner.  This process owns none, so it finds every
         # fence.
         is_fenced = (
@@ -77,5 +77,5 @@ class BarrierRecorder:
 async def _follow_status(client: Client) -> FollowStatusResponse:
     try:
         return await control.status(client)
-    except FollowError:  # members of version 0.1.0
+    except FollowError:  # etcd, or a proxy
         return FollowStatusResponse()

@@ -1,7 +1,7 @@
 """Names the revisions of an archive that can be restored, but not verified.
 
 There are two causes.  The key to decrypt the revisions may be missing.  Or version 0.2.0 archived them, which
-could continue an archive with the changes of a replaced cluster (see `kvtools.old_releases`).
+could continue an archive with the changes of a replaced cluster (see `kvtools.backup.legacy`).
 
 A segment is a numbered file of changes.  The segments up to number `Catalog.unclaimed` are from version
 0.2.0.  A window is a snapshot with the segments after it.

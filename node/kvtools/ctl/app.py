@@ -9,28 +9,16 @@ from typing import Any, Final
 import click
 
 from kvtools.ctl.commands import (
-    KvctlCommand,
     LazyGroup,
     UnknownCommandError,
     load_command,
-    without_truth_values,
 )
 from kvtools.ctl.options import global_options
 from kvtools.ctl.session import EXIT_BAD_FEATURE, CommandFailedError, Session, describe, say
 from kvtools.ctl.values import HEX_ID, LEASE_ID, REVISION
 from kvtools.output.stdout import flush, for_stderr
 
-# Some of these are defined in `commands` and `options`.  They are re-exported for backward compatibility.
-__all__ = [
-    "KvctlCommand",
-    "LazyGroup",
-    "global_options",
-    "kvctl",
-    "main",
-    "run",
-    "run_tree",
-    "without_truth_values",
-]
+__all__ = ["kvctl", "main", "run", "run_tree"]
 
 # The same exit codes as etcdctl's, so that scripts keep working.
 EXIT_ERROR: Final = 1

@@ -186,7 +186,7 @@ async def follow_state(client: Client) -> FollowState:
     """Return the cluster's migration state, which says whether `kvctl migrate switch` has fenced it."""
     try:
         return (await control.status(client)).state
-    except FollowError:  # etcd and version 0.1.0 lack the Follow service
+    except FollowError:  # etcd lacks the Follow service
         return FollowState()
 
 

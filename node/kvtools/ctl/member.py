@@ -95,8 +95,7 @@ async def _add_reader(client: Client, urls: list[str], *, skip_delay: bool) -> "
         if "--feature-level-delay" not in error.text:
             raise
         raise CommandFailedError(
-            f"{error.text}\nAfter the first reader, no member can go back to version 0.1.0. "
-            "If none has to, repeat the command with --skip-delay."
+            f"{error.text}\nTo raise the feature level now, repeat the command with --skip-delay."
         ) from error
 
 

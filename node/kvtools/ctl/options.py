@@ -6,7 +6,7 @@ import click
 from kvclient._transport.endpoints import DEFAULT_ENDPOINT
 
 from kvtools.ctl.session import Session, warn
-from kvtools.ctl.values import DURATION, KEEPALIVE
+from kvtools.ctl.values import DURATION
 from kvtools.output.formats import FORMATS
 
 __all__ = ["global_options"]
@@ -93,14 +93,14 @@ def global_options(*, has_environment: bool) -> list[click.Option]:
             "--keepalive-time",
             "keepalive_s",
             variable="KEEPALIVE_TIME",
-            type=KEEPALIVE,
+            type=DURATION,
             help="Time between pings on a connection that is in use.  [default: 10s]",
         ),
         option(
             "--keepalive-timeout",
             "keepalive_timeout_s",
             variable="KEEPALIVE_TIMEOUT",
-            type=KEEPALIVE,
+            type=DURATION,
             help="Close the connection if a ping gets no answer in this time.  [default: 5s]",
         ),
         option(

@@ -9,7 +9,7 @@ from kvclient.keys import KeyRange, as_bytes, everything, from_key, prefix, pref
 from kvnode.pb import auth_pb2, rpc_pb2
 
 from kvtools.ctl.commands import LazyGroup
-from kvtools.ctl.session import session, warn
+from kvtools.ctl.session import session
 from kvtools.output.go_text import quoted
 from kvtools.output.printer import AnswerView
 
@@ -92,11 +92,6 @@ def grant_permission(name: str, access: str, **params: Any) -> None:
 @_takes_range
 def revoke_permission(name: str, **params: Any) -> None:
     """Revoke a permission.  KEY and RANGE_END must be the same as when it was granted."""
-    if params["range_end"] and not params["key"]:
-        # Versions up to 0.2.0 ignored RANGE_END in a grant with an empty KEY.  The same arguments must still
-        # revoke such a permission.
-        warn("RANGE_END is ignored: it needs a KEY that isn't empty")
-        params["range_end"] = None
     keys = _keys(params)
     response = session().run(lambda client: client.auth.revoke_permission(name, keys))
     key = params["key"]

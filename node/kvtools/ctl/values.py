@@ -12,7 +12,6 @@ __all__ = [
     "BLANKS",
     "DURATION",
     "HEX_ID",
-    "KEEPALIVE",
     "LEASE_ID",
     "REVISION",
     "TIME",
@@ -54,15 +53,6 @@ class _Duration(click.ParamType[float]):
                 if (seconds := parse(str(value))) >= 0:  # false for nan too
                     return seconds
         raise click.BadParameter(f"{value!r} is not a duration like 5s, 500ms or 1m30s", ctx, param)
-
-
-class _KeepaliveDuration(_Duration):
-    """A duration that may also be a negative number, for backward compatibility."""
-
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        if re.fullmatch(r"-\d+(\.\d*)?", str(value)):
-            return float(str(value))
-        return super().convert(value, param, ctx)
 
 
 class _Time(click.ParamType[int]):
@@ -121,7 +111,6 @@ class _HexId(click.ParamType[int]):
 
 DURATION = _Duration()
 HEX_ID = _HexId(64)
-KEEPALIVE = _KeepaliveDuration()
 LEASE_ID = _HexId(63)
 REVISION = click.IntRange(min=0)
 TIME = _Time()

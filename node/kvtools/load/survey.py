@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 #: Fetch more rows than are shown, because a row that is heavy in the cluster may be light on one member.
 _ROWS_PER_MEMBER: Final = 100
-_UNSUPPORTED: Final = "it counts no load; that needs kvcluster 0.3.0 or later"
+_UNSUPPORTED: Final = "it counts no load"
 
 
 async def survey(client: Client, limit: int, order: str = "cost", prefix: bytes = b"") -> Report:
@@ -100,7 +100,7 @@ def _by_member(outcomes: Iterable[object], listed: rpc_pb2.MemberListResponse) -
 
 def _no_answer_reason(failures: Mapping[str, KvClientError]) -> str:
     if any(error.code is StatusCode.UNIMPLEMENTED for error in failures.values()):
-        return f"the server is etcd or an older kvcluster: {_UNSUPPORTED}"
+        return f"the server is etcd or a proxy: {_UNSUPPORTED}"
     return str(next(iter(failures.values()), "another cluster answers at the members' addresses"))
 
 

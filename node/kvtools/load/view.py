@@ -48,9 +48,7 @@ def lines_of(report: Report) -> Iterator[Line]:
     yield from _members(report)
     if report.cpu is not None:
         yield _cpu(report.cpu)
-    if report.inside and report.cpu is None:
-        yield Line("Members older than 0.4.0 can't look inside a prefix, so keys may be missing.", "warning")
-    elif report.inside and not report.keys:
+    if report.inside and not report.keys:
         yield Line(f"No recent request was seen for a key in {_printable(report.inside)} that you may read.")
     if report.memory is not None:
         yield from _memory(report.memory)

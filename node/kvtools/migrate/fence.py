@@ -5,16 +5,17 @@ kinds:
 
 - A kvcluster whose members all support fences (feature level 2) stores the owner itself, and stays healthy.
 - etcd gets a CORRUPT alarm with the owner as its member ID.  NOSPACE would allow deletions and expiries.
-- An older kvcluster stores any alarm that a client raises under member ID 0, like a real alarm.  So the
-  switch first grants a lease whose ID names the switch: its claim.  During the alarm no lease can begin or
-  end, and the lowest claim owns the alarm.  A source that is out of space grants no leases, so there the
-  claim is an additional NOSPACE alarm, which keeps its ID.
+- A kvcluster below that level, or behind a proxy that hides the Follow service, gets an alarm too.  But it
+  stores any alarm that a client raises under member ID 0, like a real alarm.  So the switch first grants a
+  lease whose ID names the switch: its claim.  During the alarm no lease can begin or end, and the lowest
+  claim owns the alarm.  A source that is out of space grants no leases, so there the claim is an additional
+  NOSPACE alarm, which keeps its ID.
 """
 
 import asyncio
 import secrets
 from collections import Counter
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from typing import Final
 
 from kvclient._services.client import Client
@@ -33,7 +34,6 @@ from kvnode.pb.rpc_pb2 import (
     Member,
     MemberListRequest,
 )
-from kvnode.storage.snapshots import MAGIC
 
 from kvtools.changes.continuity import member_ids
 from kvtools.changes.reader import current
@@ -117,8 +117,9 @@ class Fence:
                 stop = FollowRequest(step=FollowRequest.STOP_WRITES, switch_id=self._owner, text=successor)
                 await control.step(source, stop)
             return
-        # An older kvcluster needs a claim.  The status has a header only if the source is a kvcluster.
-        if status.HasField("header") or await _may_be_kvcluster(source):
+        # A kvcluster needs a claim.  Only its status has a header, unless it is behind a proxy, which lists
+        # no member IDs.
+        if status.HasField("header") or not await member_ids(source):
             if await self.is_up():
                 return
             await self._grant_claim()
@@ -216,7 +217,7 @@ class Fence:
                     raise
 
     async def _refuses_writes(self) -> bool:
-        """Test the fence with a no-op write, because version 0.1.0 ignores an alarm that a client raises."""
+        """Test the fence with a no-op write."""
         request = DeleteRangeRequest(key=b"kvcluster/" + secrets.token_hex().encode())
         try:
             await self._source.call(DELETE_RANGE, request)
@@ -246,7 +247,7 @@ async def has_native_fence(source: Client) -> bool:
 
 
 async def _status(source: Client) -> FollowStatusResponse:
-    """Return an empty status for etcd and for version 0.1.0."""
+    """Return an empty status for etcd and for a proxy."""
     with suppress(FollowError):
         return await control.status(source)
     return FollowStatusResponse()
@@ -275,14 +276,3 @@ async def _hash_of(source: Client, member: Member) -> HashKVResponse | None:
             if found.header.member_id == member.ID:
                 return found
     return None
-
-
-async def _may_be_kvcluster(source: Client) -> bool:
-    """Whether a source without the Follow service may be a kvcluster.
-
-    Only the format of its snapshot tells version 0.1.0 from etcd, and a proxy hides even that.
-    """
-    if not await member_ids(source):
-        return True
-    async with aclosing(source.maintenance.snapshot()) as chunks:
-        return (await anext(chunks)).data.startswith(MAGIC)

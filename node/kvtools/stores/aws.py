@@ -6,7 +6,6 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, Final
 
-from kvtools.old_releases import AWS_METADATA_VARIABLE
 from kvtools.stores.credentials import variable
 from kvtools.stores.errors import StoreError
 
@@ -83,8 +82,6 @@ class Profile:
 
     def _credential(self) -> dict[str, Any]:
         self._session.set_config_variable("region", self.region)  # for the address of STS
-        if address := variable(AWS_METADATA_VARIABLE):
-            self._session.set_config_variable("ec2_metadata_service_endpoint", address)
         try:
             credentials = self._session.get_credentials()
             keys = credentials and credentials.get_frozen_credentials()

@@ -10,6 +10,7 @@ from itertools import chain
 from typing import Any, Final, TypeVar
 
 import obstore
+from kvnode.backoff import Backoff
 from obstore.exceptions import BaseError, PermissionDeniedError, UnauthenticatedError
 
 from kvtools.stores.base import PIECE_BYTES, Entry, Store, StoreOptions
@@ -86,6 +87,7 @@ class Bucket(Store):
     def get(self, name: str) -> Iterator[bytes]:
         options: Any = {}
         position = failures = 0
+        backoff = Backoff(0.2, 30)
         while True:
             answer = self._call(
                 name, "read", lambda client: obstore.get(client, self._prefix + name, options=options)
@@ -95,12 +97,13 @@ class Bucket(Store):
                 for piece in answer.stream(PIECE_BYTES):
                     position = position + len(piece)
                     failures = 0
+                    backoff.reset()
                     yield bytes(piece)
             except _FAILURES as error:
                 failures += 1
                 if failures > self._options.retries:
                     raise _as_store_error(self.url(name), "read", error) from error
-                time.sleep(0.1 * 2**failures)
+                time.sleep(backoff.take_s())
                 if position < size:
                     # The ETag makes sure that the rest belongs to the same file.
                     options.update({"range": (position, size)}, **({"if_match": tag} if tag else {}))

@@ -1,6 +1,5 @@
 """The key of encrypted backups, in the format of age (https://age-encryption.org)."""
 
-import codecs
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -27,7 +26,7 @@ class Key:
         import pyrage
 
         if "\0" in text:
-            raise WrongKeyError(f"{name} is not text, or has an unknown encoding; save it as UTF-8")
+            raise WrongKeyError(f"{name} is not text in UTF-8; save it in that encoding")
         text = text.replace("\ufeff", "")  # byte order marks, also those of joined files
         identities = []
         recipients = []
@@ -50,12 +49,9 @@ class Key:
         if "AGE-SECRET-KEY-1" in str(path):  # The usual error would print the secret.
             raise WrongKeyError("give the name of the key's file, not the key itself")
         try:
-            data = Path(path).read_bytes()
+            return cls.parse(Path(path).read_text(encoding="utf-8", errors="replace"), str(path))
         except OSError as error:
             raise WrongKeyError(f"the key {path} can't be read: {error.strerror}") from error
-        # Windows PowerShell writes UTF-16 for `age-keygen > key`.
-        encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
-        return cls.parse(data.decode(encoding, "replace"), str(path))
 
     @classmethod
     def generate(cls) -> Self:

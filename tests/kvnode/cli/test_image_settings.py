@@ -114,16 +114,13 @@ def test_what_cannot_be_honoured_is_refused(read, given, message):
     [{"ALLOW_NONE_AUTHENTICATION": "no"}, {"ETCD_DISASTER_RECOVERY": "yes"}, {"ETCD_ROOT_PASSWORD": ""}],
     ids=str,
 )
-def test_only_new_clusters_and_the_etcd_image_refuse(read, tmp_path, given):
+def test_members_that_join_or_have_data_refuse_too(read, tmp_path, given):
     start = partial(read, image="node", ETCD_DATA_DIR=str(tmp_path), **given)
     with pytest.raises(FlagError):
         start()
-    assert start(ETCD_INITIAL_CLUSTER_STATE="existing", ETCD_START_FROM_SNAPSHOT="yes").data_dir == tmp_path
-    (tmp_path / "identity.json").touch()
-    assert start().data_dir == tmp_path
     with pytest.raises(FlagError):
-        start(image="etcd")
-    (tmp_path / "new-cluster").touch()
+        start(ETCD_INITIAL_CLUSTER_STATE="existing")
+    (tmp_path / "identity.json").touch()
     with pytest.raises(FlagError):
         start()
 

@@ -152,7 +152,7 @@ def files_in_snap(member):
 def test_never_keeps_the_file_if_it_is_the_last_copy(member):
     revision = put(member)
     member.terminate()
-    (member.data_dir / "state-1/CURRENT").unlink()
+    (member.home / "state-1/CURRENT").unlink()
     member.flags["etcd-db-file"] = "never"
     member.start()
     assert member.wait_exit() == 13
@@ -268,7 +268,7 @@ def test_a_file_that_cannot_be_rewritten_leaves_the_freed_space_to_the_member(
             releases, is_tight, marks=[] if releases == "52eba8b2" and is_tight else pytest.mark.nightly
         )
         # Data that 0.4.0 has made are flat, and those of 0.5.0 nested.
-        for releases in ("fceea2f9", "52eba8b2", "fceea2f9 52eba8b2", "52eba8b2 fceea2f9")
+        for releases in ("fceea2f9", "52eba8b2", "fceea2f9 52eba8b2")
         for is_tight in (False, True)
     ],
 )
@@ -298,9 +298,6 @@ def test_directories_of_040_and_050_open_and_get_a_whole_file(
     wait_current(member)
     wait_until(lambda: files_in_snap(member) == ["db"])
     assert "NOSPACE" not in member.log_text
-    member.command = old
-    member.restart(is_clean=True)
-    assert put(member) == revision + 2
 
 
 @pytest.mark.parametrize("name", ["etcd", "kvnode"])

@@ -12,7 +12,7 @@ from kvnode.storage.directory.identity import read_identity
 from kvnode.storage.errors import DataDirectoryForeignError
 from kvtest.etcd_versions import Etcd, etcdctl, under_etcds_names
 from kvtest.processes import ClusterProcesses, MemberProcess
-from kvtest.released.checkouts import released_kvnode
+from kvtest.released.checkouts import RELEASES, released_kvnode
 from kvtest.waiting import DEADLINE_S
 from kvtools.offline import snapshot_file_status
 
@@ -139,7 +139,7 @@ def test_a_member_warns_of_the_outdated_folder_until_it_has_the_data(restored, s
     start(restored).restart()
     assert (snapshot_file_status(database).revision, read(restored)) == (3, ("new", 3))
     assert restored.log_text.count("data are beside it") == 1
-    import_restored(restored.data_dir, None)  # 0.4.0 calls this at every start
+    import_restored(restored.data_dir, None)
 
 
 @pytest.mark.parametrize("has_wal_dir", [False, True])
@@ -153,14 +153,14 @@ def test_under_etcds_name_no_job_copies_the_outdated_database(snapshots, start, 
     member.terminate()
     assert Etcd().status(database)["revision"] == 4
     assert database.with_suffix(".imported").read_bytes() == before
-    for command in released_kvnode("fceea2f9", tmp_path), ours:
+    for command in released_kvnode(RELEASES[-1], tmp_path), ours:
         member.command = command
         member.restart()
         assert read(member) == ("later", 4)
         etcdctl(member, "put", "other", "")
     member.terminate()
     assert Etcd().status(database)["revision"] == 6
-    shutil.rmtree(member.data_dir / "member")  # as the manual of 0.4.0 says
+    shutil.rmtree(member.data_dir / "member")
     member.restart(is_clean=True)
     assert read(member) == ("later", 4)
 

@@ -244,24 +244,10 @@ async def test_a_peer_needs_a_certificate_for_the_host_in_its_url(
     assert accepts(files(issue("member", root, hosts(name)), [root], host=host), tmp_path)[1] is is_accepted
 
 
-@pytest.mark.parametrize(
-    ("names", "host", "is_accepted"),
-    [
-        (["A.kv.test", "member"], "a.kv.test", True),
-        (["*.kv.test"], "a.kv.test", True),
-        (["*.kv.test"], "a.b.kv.test", False),
-        (["*.kv.test"], "a_b.kv.test", False),
-        (["*.etcd"], "a.etcd", False),
-        (["a.kv.test."], "a.kv.test", False),
-        (["a.\N{KELVIN SIGN}v.test"], "a.kv.test", False),
-    ],
-)
-async def test_a_common_name_stands_for_a_host_only_where_openssl_lets_it(
-    names: list[str], host: str, is_accepted: bool, tmp_path: Path
-) -> None:
+@pytest.mark.parametrize("name", ["a.kv.test", "*.kv.test"])
+async def test_a_common_name_stands_for_no_host(name: str, tmp_path: Path) -> None:
     root = authority()
-    given = files(issue(common_names(*names), root), [root], host=host)
-    assert accepts(given, tmp_path)[1] is is_accepted
+    assert not accepts(files(issue(common_names(name), root), [root], host="a.kv.test"), tmp_path)[1]
 
 
 async def test_a_python_without_memfd_create_reads_all_forms_of_files(
@@ -279,12 +265,14 @@ async def test_a_leaf_s_serial_number_does_not_revoke_a_ca_with_the_same(tmp_pat
     assert accepts(given, tmp_path) == (True, True)
 
 
-async def test_allowed_names_may_be_those_of_separate_client_certificates(tmp_path: Path) -> None:
+async def test_allowed_names_apply_to_servers_beside_separate_client_certificates(tmp_path: Path) -> None:
     root = authority()
     caller = issue("caller", root)
     (tmp_path / "caller").write_bytes(caller.pem + caller.key_pem())
     config = config_of(files(issue("server", root, HERE), [root], allowed_cn="caller"), tmp_path)
     config = replace(config, client_cert_file=tmp_path / "caller", client_key_file=tmp_path / "caller")
+    assert not connect(client_context(config), ReloadingContext(config).context)[0].is_open
+    config = replace(config, allowed_common_names=("caller", "server"))
     assert all(end.is_open for end in connect(client_context(config), ReloadingContext(config).context))
 
 

@@ -207,7 +207,7 @@ def test_the_identity_is_readable_json_with_hexadecimal_ids(made: Path) -> None:
     fields = json.loads((made / "identity.json").read_bytes())
     assert fields["cluster_id"] == "00000000000000c1"
     assert fields["member_id"] == "00000000000000a1"
-    assert fields["format_version"] == 4
+    assert fields["format_version"] == 5
 
 
 def test_creating_twice_is_refused(made: Path) -> None:

@@ -1,8 +1,6 @@
 """What people, their tools and earlier versions do to a directory that has its data in ``member``."""
 
-import errno
 import itertools
-import os
 import shutil
 import subprocess
 from contextlib import closing
@@ -11,7 +9,7 @@ import pytest
 from kvnode.etcd_scripts.folder import make_member_folder
 from kvnode.etcd_scripts.ownership import check_folder
 from kvnode.raft.storage import genesis
-from kvnode.storage.directory import old_releases
+from kvnode.storage.directory import migration
 from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.directory.identity import Identity
 from kvnode.storage.directory.inspection import inspect
@@ -21,10 +19,11 @@ from kvnode.storage.errors import DataDirectoryForeignError, DataDirectoryLocked
 from kvnode.storage.seal import seal_record
 from kvnode.storage.wal import engine as wal
 
-NAMES = ["founded", "identity.json", "log", "new-cluster", "state-1"]
+NAMES = ["founded", "identity.json", "log", "state-1"]
 
 
 def make(path, *, is_inside=True):
+    """Make a directory with links, as 0.10.0 did."""
     start = genesis([1])
 
     def fill(engine):
@@ -36,6 +35,8 @@ def make(path, *, is_inside=True):
     with DataDirectory(path, DiskEngines()) as data:
         data.create(Identity(cluster_id=1, member_id=1), start, fill, in_member_folder=is_inside).close()
     make_member_folder(data.paths)
+    for name in NAMES if is_inside else ():
+        (path / name).symlink_to(f"{HOME}/{name}")
     return path
 
 
@@ -66,25 +67,17 @@ def sh(script, folder):
         f"mv a b; rm b/state-1; mv b/{HOME}/state-1 b",
     ],
 )
-def test_a_copy_has_the_data_and_gets_its_links(tmp_path, script):
+def test_a_copy_has_the_data_and_loses_its_links(tmp_path, script):
     make(tmp_path / "a")
     sh(f"{script}; rm -rf a", tmp_path)
     with inspect(tmp_path / "b", DiskEngines()) as found, found.state() as state:
         assert state.get(b"key") == b"kept"
-    assert (read(tmp_path / "b"), links(tmp_path / "b")) == (b"kept", NAMES)
+    assert (read(tmp_path / "b"), links(tmp_path / "b")) == (b"kept", [])
 
 
 def test_a_folder_for_log_files_does_not_hide_the_log(tmp_path):
     sh("rm log; mkdir log; touch log/etcd.log", make(tmp_path))
     assert read(tmp_path) == b"kept"
-
-
-def test_a_file_system_without_links_works(tmp_path, monkeypatch):
-    def refuse(*_):
-        raise OSError(errno.EOPNOTSUPP, "no links")
-
-    monkeypatch.setattr(os, "symlink", refuse)
-    assert (read(make(tmp_path)), links(tmp_path)) == (b"kept", [])
 
 
 @pytest.mark.parametrize(
@@ -109,8 +102,8 @@ def test_the_data_stay_in_place_whatever_became_of_the_links(tmp_path, replaceme
     folders = {name: (copy / HOME / name).stat().st_ino for name in ("log", "state-1")}
     with inspect(copy, DiskEngines()) as found, found.state() as state:
         assert state.get(b"key") == b"kept"
-    assert (read(copy), links(copy)) == (b"kept", NAMES)
-    assert {name: (copy / name).stat().st_ino for name in folders} == folders
+    assert (read(copy), links(copy)) == (b"kept", [])
+    assert {name: (copy / HOME / name).stat().st_ino for name in folders} == folders
     assert "delete" not in caplog.text
     assert any(copy.glob("replaced-*")) == replacement.startswith("cp")
 
@@ -119,25 +112,15 @@ def test_a_directory_survives_pythons_zip(tmp_path):
     shutil.unpack_archive(
         shutil.make_archive(tmp_path / "saved", "zip", make(tmp_path / "a")), tmp_path / "b"
     )
-    assert (read(tmp_path / "b"), links(tmp_path / "b")) == (b"kept", NAMES)
+    assert (read(tmp_path / "b"), links(tmp_path / "b")) == (b"kept", [])
 
 
-def test_each_generation_has_a_link_for_as_long_as_it_exists(tmp_path):
-    with DataDirectory(make(tmp_path), DiskEngines()) as data, closing(data.open()):
-        generation, engine = data.stage_state()
-        with closing(engine):
-            data.sync_state(generation, engine)
-        assert links(tmp_path) == [*NAMES, "state-2"]
-        data.delete_generation(generation)
-    assert links(tmp_path) == sorted(os.listdir(tmp_path / HOME)) == NAMES
-
-
-def test_the_log_follows_its_link_to_a_wal_dir_and_comes_back(tmp_path):
+def test_the_log_moves_to_a_wal_dir_and_comes_back(tmp_path):
     data = make(tmp_path / "a")
-    sh("mkdir wal; mv a/log wal/log", tmp_path)
+    sh(f"mkdir wal; mv a/{HOME}/log wal/log", tmp_path)
     assert read(data, tmp_path / "wal") == b"kept"
     sh("test ! -e a/log; mv wal/log a/log", tmp_path)
-    assert (read(data), links(data)) == (b"kept", NAMES)
+    assert (read(data), links(data)) == (b"kept", [])
 
 
 def test_older_data_survive_the_deletion_of_the_folder(tmp_path):
@@ -154,10 +137,10 @@ def test_older_data_move_in_on_request_even_after_a_crash(tmp_path, monkeypatch,
 
     count = itertools.count()
     sh(f"mkdir {HOME}", make(tmp_path, is_inside=False))
-    monkeypatch.setattr(old_releases, "sync_directory", crash)
+    monkeypatch.setattr(migration, "sync_directory", crash)
     with pytest.raises(KeyboardInterrupt):
         read(tmp_path)
-    assert (read(tmp_path), links(tmp_path)) == (b"kept", NAMES)
+    assert (read(tmp_path), links(tmp_path)) == (b"kept", [])
 
 
 @pytest.mark.parametrize(

@@ -274,7 +274,7 @@ def test_contradictory_arguments_are_named(
     assert not (tmp_path / "data").exists()
 
 
-@pytest.mark.parametrize(("level", "format_version"), [(0, 4), (1, 5), (99, None)])
+@pytest.mark.parametrize(("level", "format_version"), [(0, 5), (1, 5), (99, None)])
 def test_only_versions_that_understand_the_feature_level_can_use_the_data(tmp_path, level, format_version):
     engine = old_state()
     batch = engine.batch()

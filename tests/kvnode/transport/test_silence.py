@@ -7,7 +7,7 @@ import struct
 import sys
 
 import pytest
-from kvnode.transport import listener, silence
+from kvnode.transport import silence
 from kvnode.transport.silence import acknowledges_nothing
 from kvtest.waiting import until
 
@@ -73,18 +73,3 @@ async def test_a_connection_that_closes_during_the_probe_is_not_silent():
     async with server:
         _, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
         assert not await acknowledges_nothing([writer.get_extra_info("socket")], writer.transport.abort)
-
-
-@pytest.mark.sources
-@pytest.mark.parametrize("is_old", [False, True])
-async def test_a_peer_announces_that_it_knows_early_elections(is_old, monkeypatch):
-    if is_old:
-        monkeypatch.setattr(listener, "KNOWS_EARLY_ELECTIONS", b"")
-    (one, _), (two, url) = await listen(Side(1)), await listen(Side(2))
-    one.set_peer(2, [url])
-    assert not one.knows_early_elections(2)
-    await until(lambda: one.connected(2))
-    await two.close()
-    await until(lambda: not one.connected(2))
-    assert one.knows_early_elections(2) != is_old
-    await one.close()

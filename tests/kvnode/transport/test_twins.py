@@ -12,7 +12,6 @@ from kvnode.transport.binding import bind_peer_urls
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.handshake import Hello, Purpose, RefusedError
 from kvnode.transport.link import connect_to_peer
-from kvnode.transport.listener import PeerListener
 from kvnode.transport.peers import Peers
 from kvtest.waiting import until
 
@@ -43,7 +42,7 @@ class Network:
 
     def __init__(self, one: Process) -> None:
         self.one = one
-        self.parts: list[Peers | PeerListener] = [one.peers]
+        self.parts: list[Peers] = [one.peers]
         self.connections: list[PeerConnection] = []
 
     async def start_two(self, *, is_listed: bool) -> Process:
@@ -54,17 +53,7 @@ class Network:
         two.peers.set_peer(1, [self.one.url])
         return two
 
-    async def start_old_listener(self) -> str:
-        """Listen as member 2 of version 0.1.0, which answers pings with nothing."""
-        two = Process(2)
-        listener = PeerListener(two, None, lambda _: None)
-        await listener.start(two.bound)
-        self.parts.append(listener)
-        self.one.peers.set_peer(2, [two.url])
-        await until(lambda: self.one.peers.connected(2))
-        return two.url
-
-    async def call(self, url: str, process_id: int = 0, purpose: Purpose = Purpose.RAFT) -> PeerConnection:
+    async def call(self, url: str, process_id: int, purpose: Purpose = Purpose.RAFT) -> PeerConnection:
         hello = Hello(
             purpose=purpose, cluster_id=CLUSTER, from_id=2, to_id=1, peer_urls=(url,), process_id=process_id
         )
@@ -101,13 +90,10 @@ async def test_a_second_process_is_refused_and_says_why(network: Network, caplog
 
 
 @pytest.mark.parametrize("purpose", [Purpose.RAFT, Purpose.SNAPSHOT])
-@pytest.mark.parametrize("process_id", [0, 123], ids=["old", "new"])
-async def test_a_twin_with_the_same_flags_is_refused(
-    network: Network, purpose: Purpose, process_id: int
-) -> None:
+async def test_a_twin_with_the_same_flags_is_refused(network: Network, purpose: Purpose) -> None:
     two = await network.start_two(is_listed=True)
     with pytest.raises(RefusedError, match="another process already runs"):
-        await network.call(two.url, process_id, purpose)
+        await network.call(two.url, 123, purpose)
 
 
 async def test_a_known_twin_stays_out_while_its_member_is_away(network: Network) -> None:
@@ -139,24 +125,3 @@ async def test_a_member_gets_in_while_its_url_leads_to_a_silent_machine(
         network.one.peers.set_peer(2, [url])
         await network.call(url, 123)
         await network.call(url, 456)
-
-
-async def test_twins_of_a_released_member_are_refused(network: Network) -> None:
-    url = await network.start_old_listener()
-    member = await network.call(url)
-    for process_id in (0, 123):
-        with pytest.raises(RefusedError, match="another process already runs"):
-            await network.call(url, process_id)
-    assert not member.is_closed
-    await network.call(url, purpose=Purpose.SNAPSHOT)
-    member.abort()
-    await until(lambda: not network.one.peers.connected_both_ways(2))
-    await network.call(url)
-
-
-async def test_a_released_member_displaces_a_twin_with_another_url(network: Network) -> None:
-    url = await network.start_old_listener()
-    twin = await network.call("http://127.0.0.1:1")
-    member = await network.call(url)
-    await until(lambda: twin.is_closed)
-    assert not member.is_closed

@@ -13,7 +13,7 @@ from kvtest.pki import Issued, authority
     [
         pytest.param(lambda ca: ca.pem + b"#" + authority("retired").pem, id="another one commented out"),
         pytest.param(lambda ca: ca.pem.replace(b"\n", b"\r\n"), id="CRLF"),
-        pytest.param(lambda ca: ca.pem.decode().encode("utf-16"), id="UTF-16"),
+        pytest.param(lambda ca: ca.pem.decode().encode("utf-8-sig"), id="byte order mark"),
         pytest.param(lambda ca: ca.der, id="DER"),
     ],
 )

@@ -156,7 +156,7 @@ ODD = {
     "old-authority-remains": files("peer", ca_crt=OLD_CA.pem + CA["peer"].pem),
     "intermediate": files("peer", issuer=MIDDLE, chain=CA["peer"].pem + MIDDLE.pem),
     "only-the-intermediate-is-trusted": files("peer", issuer=MIDDLE, ca_crt=MIDDLE.pem),
-    "utf-16": {key: value.decode().encode("utf-16") for key, value in files("peer").items()},
+    "byte-order-mark": {key: value.decode().encode("utf-8-sig") for key, value in files("peer").items()},
     "no-wildcard": files("peer", hosts=[PODS.replace("*", "DEMO-0")]),
 }
 

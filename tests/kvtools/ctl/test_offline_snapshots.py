@@ -99,7 +99,7 @@ def test_restored_members_form_one_new_cluster(file: Path, tmp_path: Path) -> No
     assert second["revision"] == 42
     assert second["clusterID"] == first.cluster_id != 0xC1
     assert len({first.member_id, second["memberID"], 0xA1}) == 3
-    assert (tmp_path / "a" / "identity.json").is_file()
+    assert (tmp_path / "a" / "member/snap/kvnode/identity.json").is_file()
 
 
 def test_restore_never_overwrites_data(file: Path, tmp_path: Path) -> None:

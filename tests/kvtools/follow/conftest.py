@@ -11,20 +11,21 @@ import pytest_asyncio
 from kvclient.aio import Client
 from kvtest.processes import ClusterProcesses, MemberFiles
 from kvtest.programs import program
-from kvtest.released.checkouts import RELEASES, released_kvnode
 from kvtest.waiting import DEADLINE_S
 
 
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Callable[..., ClusterProcesses]]:
-    """A function that starts a cluster of kvnode, or of the release or program with this name."""
+    """Starts a cluster of kvnode, or of the program with this name. "level-1" has no native fence."""
     numbers = count()
     with ExitStack() as stack:
 
         def started(
             kind: str = "kvnode", size: int = 1, tls: MemberFiles | None = None, **flags: str
         ) -> ClusterProcesses:
-            command = released_kvnode(kind, tmp_path) if kind in RELEASES else None
+            command = None
+            if kind == "level-1":
+                flags["max_feature_level"] = "1"
             if kind.startswith("etcd"):
                 command = [
                     program(kind) or pytest.skip(f"no {kind}: `tests/tools/kube/kube build` makes one")
@@ -32,7 +33,7 @@ def start(tmp_path: Path) -> Iterator[Callable[..., ClusterProcesses]]:
             directory = tmp_path / f"{kind}-{next(numbers)}"
             directory.mkdir()
             # A member's requests time out after 5 s and two election timeouts, which a busy machine needs.
-            given = {"election-timeout": "10000"} if kind == "kvnode" and size == 1 else {}
+            given = {"election-timeout": "10000"} if not command and size == 1 else {}
             given |= {flag.replace("_", "-"): value for flag, value in flags.items()}
             members = ClusterProcesses(
                 directory, size, flags=given, tls=tls, command=command, token=directory.name

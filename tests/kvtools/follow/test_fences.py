@@ -30,7 +30,7 @@ Connect = Callable[..., Client]
 pytestmark = [pytest.mark.outside, pytest.mark.slow]
 #: What members raise if no majority has the same data.
 CORRUPT = AlarmRequest(action=AlarmRequest.ACTIVATE, alarm=AlarmType.CORRUPT)
-each_kind = pytest.mark.parametrize("kind", ["etcd", "kvnode", "2184b70"])
+each_kind = pytest.mark.parametrize("kind", ["etcd", "kvnode", "level-1"])
 
 
 async def record_fence(target: Client) -> int:
@@ -101,7 +101,7 @@ async def test_a_returning_follower_neither_adopts_nor_lifts_the_winners_fence(
 
 
 async def test_one_standby_takes_over_from_a_full_source(start: Start, connect: Connect) -> None:
-    source, target = connect(start("2184b70")), connect(start())
+    source, target = connect(start("level-1")), connect(start())
     await source.put("key", "1")
     await source.call(ALARM, AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=AlarmType.NOSPACE))
     fences = [Fence(source, 7), Fence(source, 8)]
@@ -153,12 +153,14 @@ async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Star
     assert [old[0].http_get(path)[0] for path in ("/health", "/readyz", "/livez")] == [200] * 3
     assert "kvnode_fenced 1" in old[0].http_get("/metrics")[1]
     assert (await kvctl(old, "endpoint", "health")).returncode == 0
-    await source.maintenance.disarm(AlarmMember(alarm=AlarmType.CORRUPT))  # as a follower of 0.2.0 gives up
+    await source.maintenance.disarm(
+        AlarmMember(alarm=AlarmType.CORRUPT)
+    )  # as a follower behind a proxy gives up
     assert [alarm.memberID for alarm in (await source.maintenance.alarms()).alarms] == [7]
     for call in (
         source.put("key", "1"),
         source.delete("key"),
-        source.call(ALARM, CORRUPT),  # the fence of a follower of version 0.2.0
+        source.call(ALARM, CORRUPT),  # the fence of a follower behind a proxy
         source.lease.grant(9),
         source.auth.add_role("r"),
     ):
@@ -227,7 +229,7 @@ async def test_a_finished_move_is_not_taken_for_the_next_one(start: Start, conne
     assert (forced.returncode, "The source" in forced.stdout) == (0, False)
 
 
-@pytest.mark.parametrize("kind", ["etcd", "2184b70"])
+@pytest.mark.parametrize("kind", ["etcd", "level-1"])
 async def test_a_switch_names_what_clients_still_do_at_the_source(
     start: Start, connect: Connect, kind: str
 ) -> None:

@@ -83,7 +83,7 @@ async def test_only_a_person_gives_up_the_copy_of_a_wiped_source(
         with pytest.raises(FollowError, match="The copy is kept"):
             await Follower(source, target, replaces_at=other_revision).run()
     with pytest.raises(FollowError, match="The copy is kept"):
-        await last_steps(target)  # as a follower of version 0.2.0 attaches
+        await last_steps(target)  # without giving the copy up
     assert await keys_of(target) == [b"order"]
 
     async with following(source, target, replaces_at=2):

@@ -9,6 +9,7 @@ import pytest
 from kvtest.buckets import BUCKET, CREDENTIALS, MockBucket, mock_bucket, use_dummy_credentials
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
 from kvtools.stores.clouds import connect
+from kvtools.stores.errors import WrongKeyError
 from moto.server import ThreadedMotoServer
 
 KEYS = "aws_access_key_id = {}\naws_secret_access_key = secret\n"
@@ -163,11 +164,13 @@ def test_an_ambiguous_place_gets_a_message(mock: MockBucket, caplog: pytest.LogC
             open_store(url)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_a_key_from_a_windows_editor_is_read(tmp_path: Path, encoding: str) -> None:
+def test_a_key_from_a_windows_editor_is_read(tmp_path: Path) -> None:
     key = Key.generate()
-    (tmp_path / "key").write_text("\ufeff" + key.text, encoding, newline="\r\n")
+    (tmp_path / "key").write_text("\ufeff" + key.text, "utf-8", newline="\r\n")
     assert str(Key.load(tmp_path / "key").identities[0]) == str(key.identities[0])
+    (tmp_path / "key").write_text(key.text, "utf-16")
+    with pytest.raises(WrongKeyError, match="not text in UTF-8"):
+        Key.load(tmp_path / "key")
 
 
 def test_a_key_in_place_of_its_file_is_not_printed() -> None:

@@ -3,8 +3,6 @@
 ``kvtest.released.data`` makes the archives. Never make those of an old release again to get a test to pass.
 """
 
-import re
-import subprocess
 from base64 import b64decode
 from collections.abc import Iterator
 from hashlib import sha256
@@ -13,7 +11,6 @@ from pathlib import Path
 import pytest
 from kvnode.storage.directory.data_dir import DataDirectory
 from kvnode.storage.directory.inspection import inspect
-from kvnode.storage.directory.layout import HOME
 from kvnode.storage.engines import DiskEngines
 from kvnode.storage.errors import DataDirectoryForeignError
 from kvnode.storage.seal import read_seal
@@ -47,8 +44,7 @@ def restore(member: MemberProcess) -> None:
 def move_log(member: MemberProcess) -> Path:
     wal_dir = member.data_dir.with_name("wal")
     wal_dir.mkdir()
-    (member.data_dir / "log").resolve().rename(wal_dir / "log")
-    (member.data_dir / "log").unlink(missing_ok=True)  # the link to it, if the data are in `member`
+    (member.home / "log").rename(wal_dir / "log")
     member.flags["wal-dir"] = str(wal_dir)
     return wal_dir
 
@@ -65,6 +61,9 @@ def test_a_data_directory_opens(
         move_log(member)
     member.restart()
     assert contents(member) == expected
+    assert not [
+        path for path in member.data_dir.rglob("*") if path.is_symlink() or path.name == "new-cluster"
+    ]
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -117,7 +116,7 @@ def test_a_released_log_is_refused_beside_restored_data(
         directory.open()
 
 
-@pytest.mark.parametrize("release", RELEASES[1:])
+@pytest.mark.parametrize("release", RELEASES[-1:])
 @pytest.mark.outside
 def test_a_directory_goes_back_to_its_release_and_forward_again(
     member: MemberProcess, tmp_path: Path, release: str
@@ -136,40 +135,10 @@ def test_a_directory_goes_back_to_its_release_and_forward_again(
         expected = contents(member)
 
 
-@pytest.mark.outside
-def test_data_in_the_folder_member_go_back_to_040_and_forward_again(member, tmp_path):
-    expected = extract("fceea2f9", tmp_path)
-    (member.data_dir / HOME).mkdir(parents=True)
-    new, old = member.command, released_kvnode("fceea2f9", tmp_path)
-    for command in (new, old, new):
-        member.command = command
-        member.restart()
-        assert contents(member) == expected
-        with connect(member) as call:
-            call.log_in("root")
-            call("KV/Put", key=b"app/written", value=b"x" * 10_000)
-        expected = contents(member)
-    assert (member.data_dir / HOME / "state-1/CURRENT").exists()
-
-
-def test_a_member_of_the_operator_has_the_layout_of_040(member):
+def test_a_member_of_the_operator_has_its_data_at_the_top(member):
     url = "http://m.demo-peers.default.svc:2380"  # A lone member never looks it up.
     member.flags |= {"peer-domain": "demo-peers.default.svc", "initial-advertise-peer-urls": url}
     member.flags["initial-cluster"] = f"{NAME}={url}"
     member.restart()
     assert (member.data_dir / "state-1/CURRENT").exists()
     assert not (member.data_dir / "member").exists()
-
-
-@pytest.mark.outside
-def test_the_manuals_step_lets_040_delete_a_state(member, tmp_path):
-    expected = extract("fceea2f9", tmp_path)
-    restore(member)
-    manual = (Path(__file__).parents[3] / "docs/reference/old-versions.md").read_text()
-    (step,) = re.findall(r"`(find .*?)`", manual)
-    for command in released_kvnode("fceea2f9", tmp_path), member.command:
-        member.command = command
-        subprocess.call(step, shell=True, cwd=member.data_dir)  # A second time must do no harm.
-        member.restart()
-        assert (contents(member), (member.data_dir / "state-1").is_symlink()) == (expected, False)
-        member.kill()

@@ -314,7 +314,7 @@ def _names() -> Iterator[Case]:
     yield Case("only a host name, reached by address", partial(_leaf, names=hosts("localhost")), AS_CALLER)
     yield Case("address only as common name", partial(_leaf, subject="127.0.0.1", names=None), AS_CALLER)
     only_common_name = _with(partial(_leaf, subject="localhost", names=None), host="localhost")
-    yield Case("host only as common name", only_common_name, known=_OPENSSL)
+    yield Case("host only as common name", only_common_name, AS_CALLER)
     for place, subject, names in ("name", "member", hosts("*..", "127.0.0.1")), ("common name", "*..", None):
         make = _with(partial(_leaf, subject=subject, names=names), host="localhost")
         yield Case(f"{place} *.., reached as localhost", make, AS_CALLER)
@@ -385,7 +385,6 @@ def _files() -> Iterator[Case]:
         ("PEM headers", lambda pem: re.sub(rb"(BEGIN.*\n)", rb"\1Comment: mine\n\n", pem), ""),
         ("zero bytes at the end", lambda pem: pem + b"\0" * 9, ""),
         ("byte order marks", lambda pem: pem.replace(begin, codecs.BOM_UTF8 + begin), _LENIENT),
-        ("UTF-16", lambda pem: pem.decode().replace("\n", "\r\n").encode("utf-16"), _LENIENT),
         ("joined without a newline", lambda pem: pem.replace(b"\n" + begin, begin), _LENIENT),
     ]
     for name, save, known in forms:

@@ -23,6 +23,7 @@ from typing import IO
 
 import grpc
 from kvnode.pb import rpc_pb2
+from kvnode.storage.directory.layout import DataPaths
 from kvtest import forks
 from kvtest.ports import free_ports
 from kvtest.waiting import DEADLINE_S, wait_until
@@ -109,6 +110,11 @@ class MemberProcess(Member):
                 self.flags[f"{side}trusted-ca-file"] = str(tls.ca_file)
                 self.flags[f"{side}client-cert-auth"] = "true"
         self.flags.update(flags or {})
+
+    @property
+    def home(self) -> Path:
+        """The folder that has the identity, the log and the state."""
+        return DataPaths.of(self.data_dir).home
 
     @property
     def log_text(self) -> str:

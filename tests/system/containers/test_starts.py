@@ -10,6 +10,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
+from kvnode.storage.directory.layout import HOME
 from kvtest.containers import PATIENT, sh
 from kvtest.waiting import wait_until
 
@@ -76,7 +77,7 @@ def test_etcds_commands_work_on_roots_folder(start, tmp_path):
     assert '"true"' in container.execute("curl --fail --silent localhost:2379/health")
     container.execute(f"/usr/local/bin/etcdctl {PATIENT} snapshot save backup.db")
     container.execute("etcdutl snapshot status backup.db")
-    assert (tmp_path / "identity.json").exists()
+    assert (tmp_path / HOME / "identity.json").exists()
 
 
 def test_bitnamis_password_user_and_volume_are_honoured(start, tmp_path):
@@ -87,7 +88,7 @@ def test_bitnamis_password_user_and_volume_are_honoured(start, tmp_path):
     container.wait_for(READY)
     assert "user name is empty" in container.execute(f"etcdctl {PATIENT} put a b", status=1)
     container.execute("ETCD_ROOT_PASSWORD=s3cret /opt/bitnami/scripts/etcd/healthcheck.sh")
-    assert (tmp_path / "data/identity.json").exists()
+    assert (tmp_path / "data" / HOME / "identity.json").exists()
 
 
 def test_the_operators_image_is_not_root_and_says_what_helps(start, tmp_path):

@@ -50,13 +50,11 @@ def run_agent(member: MemberProcess, chosen: str) -> subprocess.CompletedProcess
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
-@pytest.mark.sample(len(RELEASES) - 1)  # the oldest and the newest
 @pytest.mark.outside
 def test_a_copy_is_refused_until_it_is_a_cluster_of_its_own(
-    cluster: Callable[..., ClusterProcesses], tmp_path: Path, release: str
+    cluster: Callable[..., ClusterProcesses], tmp_path: Path
 ) -> None:
-    old = released_kvnode(release, tmp_path)
+    old = released_kvnode(RELEASES[-1], tmp_path)
     pair = cluster(2, command=old)
     new, released = pair
     new.command = server_command()
@@ -86,11 +84,6 @@ def test_a_copy_is_refused_until_it_is_a_cluster_of_its_own(
         twin.command = old
         del twin.flags["peer-domain"]
         twin.start()
-        if release == RELEASES[0]:
-            assert twin.wait_exit() != 0
-            assert "format version" in twin.log_tail, "the operator recognizes these words"
-            twin.command, twin.flags["peer-domain"] = server_command(), "localhost"
-            twin.start()
         twin.wait_serving()
         assert twin.status().header.cluster_id != original_id
         assert twin.known_client_urls() == {twin.client_url}

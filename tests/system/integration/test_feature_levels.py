@@ -10,22 +10,26 @@ from kvclient import KvClientError
 from kvclient.aio import Client
 from kvoperator.clients.member import MemberClient
 from kvtest.processes import ClusterProcesses, MemberProcess
-from kvtest.released.checkouts import RELEASES_0_1, released_kvnode
+from kvtest.released.checkouts import RELEASES, released_kvnode
 from kvtest.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.costly
 
+#: A later version, whose level rises only when a command needs it. Compiled modules would keep their level.
 NEW = (
+    "env",
+    "KVNODE_PURE=1",
     sys.executable,
     "-c",
     """
 import os
 from kvnode.apply import commands, levels
+levels.FEATURE_LEVEL = 4
 from kvnode.cli import main
-levels.COMMAND_LEVELS[commands.CommandKind.COMPACT] = 1
-levels.COMMAND_LEVELS[commands.CommandKind.LEASE_REVOKE_MANY] = 1
+levels.COMMAND_LEVELS[commands.CommandKind.COMPACT] = 3
+levels.COMMAND_LEVELS[commands.CommandKind.LEASE_REVOKE_MANY] = 3
 os.environ["ETCD_FEATURE_LEVEL_DELAY"] = "0s"
-os.environ["ETCD_MAX_FEATURE_LEVEL"] = "1"
+os.environ["ETCD_MAX_FEATURE_LEVEL"] = "3"
 raise SystemExit(main())
 """,
 )
@@ -56,38 +60,35 @@ def run_as(member: MemberProcess, command: tuple[str, ...]) -> None:
     member.restart(is_clean=True)
 
 
-@pytest.mark.parametrize("release", RELEASES_0_1)
-@pytest.mark.sample(2)
 @pytest.mark.outside
 def test_a_new_command_is_refused_until_all_members_are_upgraded(
-    cluster: Callable[..., ClusterProcesses], tmp_path: Path, release: str
+    cluster: Callable[..., ClusterProcesses], tmp_path: Path
 ) -> None:
-    old = released_kvnode(release, tmp_path)
+    old = released_kvnode(RELEASES[-1], tmp_path)
     trio = cluster(3, command=old)
     first, second, third = trio
 
     run_as(first, NEW)
     run_as(second, NEW)
-    wait_for_answer(first, "needs feature level 1, but member m3 has level 0; upgrade it first")
+    wait_for_answer(first, "needs feature level 3, but member m3 has level 2; upgrade it first")
     third.terminate()
     wait_for_answer(first, "member m3 is not connected")
 
     run_as(third, NEW)
-    assert [level_of(member) for member in trio] == [0, 0, 0]
-    if release == RELEASES_0_1[-1]:  # the first release can't read the second one's data either
-        run_as(third, old)
-        run_as(third, NEW)
+    assert [level_of(member) for member in trio] == [2, 2, 2]
+    run_as(third, old)
+    run_as(third, NEW)
     wait_for_answer(first, "done")
-    wait_until(lambda: [level_of(member) for member in trio] == [1, 1, 1], what="all have the level")
+    wait_until(lambda: [level_of(member) for member in trio] == [3, 3, 3], what="all have the level")
     wait_until(lambda: len({member.hash_kv().compact_revision for member in trio}) == 1, what="all compacted")
 
     third.terminate()
     third.command = old
     third.start()
     assert third.wait_exit() == 1
-    assert "format version 5" in third.log_tail
+    assert "the cluster has feature level 3" in third.log_tail
     run_as(third, NEW)
-    assert level_of(third) == 1
+    assert level_of(third) == 3
 
 
 def test_the_level_rises_only_after_all_members_have_run_for_a_while(
@@ -104,8 +105,8 @@ async def test_a_command_of_the_leader_raises_the_level_too(cluster: Callable[..
     (member,) = cluster(1, command=NEW)
     async with Client(member.client_url, timeout_s=DEADLINE_S) as client:
         await client.lease.grant(1)
-    wait_until(lambda: level_of(member) == 1, what="the lease's expiry has raised the level")
-    assert await MemberClient().feature_level(member.client_url) == 1
+    wait_until(lambda: level_of(member) == 3, what="the lease's expiry has raised the level")
+    assert await MemberClient().feature_level(member.client_url) == 3
 
 
 @pytest.mark.outside
@@ -116,11 +117,11 @@ async def test_an_old_member_that_joins_later_gets_no_entries(
     leader = members[0]
     assert await compact(leader) == "done"
     late = members.new_member()
-    late.command = released_kvnode(RELEASES_0_1[-1], tmp_path)
+    late.command = released_kvnode(RELEASES[-1], tmp_path)
     async with Client(leader.client_url, timeout_s=DEADLINE_S) as client:
         await client.cluster.add_member([late.peer_url], is_learner=True)
     late.start()
-    wait_until(lambda: "gets no messages: it has feature level 0" in leader.log_text, what="a warning")
+    wait_until(lambda: "gets no messages: it has feature level 2" in leader.log_text, what="a warning")
     assert await compact(leader) == "done"
     late.wait_leaderless()
 

@@ -150,7 +150,7 @@ async def test_a_restarted_member_serves_no_reads_until_it_has_all_acknowledged_
     for each in trio:
         each.kill()
     # A power failure leaves a state as it was at its last sync; the log has everything.
-    for state in map(Path.resolve, member.data_dir.glob("state-*")):
+    for state in map(Path.resolve, member.home.glob("state-*")):
         shutil.rmtree(state)
         shutil.copytree(old / state.name, state)
     member.start()

@@ -119,7 +119,7 @@ def test_the_log_can_have_its_own_directory(cluster: MakeCluster, tmp_path: Path
     member.wait_serving()
     assert call_kvctl([member.client_url], "put", "k", "v").code == 0
     assert list((wal_dir / "log").glob("*.wal"))
-    assert not (member.data_dir / "log").exists()
+    assert not (member.home / "log").exists()
     member.restart()
     assert call_kvctl([member.client_url], "get", "k").text == "k\nv\n"
     member.kill()

@@ -6,7 +6,6 @@ import pytest
 from kvclient.sync import Client
 from kvclient.txn import op_put
 from kvtest.processes import MemberProcess
-from kvtest.released.checkouts import released_kvnode
 from kvtest.released.data import connect
 
 VALUE_BYTES = 3000
@@ -39,26 +38,5 @@ def test_values_stay_out_of_leveldb_at_four_fifths_of_the_quota(member):
     member.restart()
     for first in range(0, keys, 500):
         write_and_compact(member, range(first, first + 500))
-    files = [*member.data_dir.glob("state-1/*.ldb"), *member.data_dir.glob("state-1/*.log")]
+    files = [*member.home.glob("state-1/*.ldb"), *member.data_dir.glob("state-1/*.log")]
     assert 0 < sum(file.stat().st_size for file in files) < keys * VALUE_BYTES / 10
-
-
-@pytest.mark.nightly
-@pytest.mark.outside
-def test_after_a_defragmentation_040_takes_writes_with_a_third_of_the_quota_free(member, tmp_path):
-    """The manual's advice for going back."""
-    quota_bytes, keys = 150 << 20, 30_000
-    member.flags["quota-backend-bytes"] = str(quota_bytes)
-    member.restart()
-    write_and_compact(member, range(keys))
-    for _ in range(15):
-        write_and_compact(member, random.sample(range(keys), keys // 10))
-    with connect(member) as call:
-        call("Maintenance/Defragment")
-    assert quota_bytes / 2 < db_size(member) < quota_bytes * 2 / 3
-
-    member.command = released_kvnode("fceea2f9", tmp_path)
-    member.restart(is_clean=True)
-    for _ in range(3):
-        write_and_compact(member, random.sample(range(keys), keys // 10))
-    assert db_size(member) < quota_bytes

@@ -20,6 +20,8 @@ async def lie(member: MemberProcess, cluster_id: int, message: Message) -> None:
     reader, writer = await asyncio.open_connection(host, int(port))
     hello = {
         "purpose": "raft",
+        "process_id": 1,
+        "election_timeout_ms": 1000,
         "cluster_id": cluster_id,
         "from_id": message.from_id,
         "to_id": message.to_id,

@@ -151,7 +151,7 @@ async def test_a_removed_member_exits_even_if_its_disk_takes_no_more_files(
     trio: ClusterProcesses, client: Client
 ) -> None:
     gone = (await asyncio.to_thread(trio.followers))[0]
-    (gone.data_dir / "removed").mkdir()  # so the member can't write its file of this name
+    (gone.home / "removed").mkdir()  # so the member can't write its file of this name
     gone_id = await id_of(gone)
     await until_healthy(lambda: client.cluster.remove_member(gone_id))
     assert await asyncio.to_thread(gone.wait_exit) == REMOVED

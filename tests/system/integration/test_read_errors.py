@@ -18,7 +18,7 @@ def test_the_tables_are_read_after_sigbus(cluster: Callable[..., ClusterProcesse
     member.restart()  # the signal alone proves nothing
     assert "the last run of this member crashed" in member.log_text
     crash()
-    table = min(member.data_dir.glob("state-1/*.ldb")).resolve()
+    table = min(member.home.glob("state-1/*.ldb")).resolve()
     table.unlink()
     table.symlink_to("/proc/self/mem")  # a read at its beginning fails with EIO
     for _ in range(2):

@@ -4,7 +4,6 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Iterator
 from datetime import datetime
-from pathlib import Path
 
 import grpc
 import pytest
@@ -17,7 +16,6 @@ from kvnode.pb.health_pb2 import HealthCheckResponse
 from kvnode.server.errors import ExitCode
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses, MemberProcess
-from kvtest.released.checkouts import RELEASES_0_1, released_kvnode
 from kvtest.waiting import DEADLINE_S, wait_until
 
 
@@ -199,23 +197,6 @@ async def test_a_removed_reader_ends(pair: ClusterProcesses, voter: Client) -> N
     finally:
         another.kill()
         pair.members.remove(another)
-
-
-@pytest.mark.outside
-async def test_a_reader_needs_all_members_upgraded(
-    cluster: Callable[..., ClusterProcesses], tmp_path: Path
-) -> None:
-    members = cluster(2, is_started=False)
-    new, old = members
-    old.command = released_kvnode(RELEASES_0_1[-1], tmp_path)
-    members.start()
-    async with Client(old.client_url, timeout_s=DEADLINE_S) as client:
-        with pytest.raises(KvClientError, match="this server has no readers"):
-            await client.cluster.add_reader([unused_url()])
-    async with Client(new.client_url, timeout_s=DEADLINE_S) as client:
-        with pytest.raises(KvClientError, match="member m2 has level 0; upgrade it first"):
-            await client.cluster.add_reader([unused_url()])
-        assert len((await client.cluster.list_members()).members) == 2
 
 
 async def test_the_first_reader_of_a_cluster_with_data_waits_for_the_level(

@@ -165,7 +165,7 @@ def test_a_new_cluster_can_not_be_founded_with_members_of_another(cluster: MakeC
     late.start()
     assert late.wait_exit() == CONFIG
     assert "another cluster" in last_line(late)
-    assert not (late.data_dir / "identity.json").exists()
+    assert not (late.home / "identity.json").exists()
 
 
 @pytest.mark.parametrize("part", [".", f"{HOME}/log", f"{HOME}/state-1"])

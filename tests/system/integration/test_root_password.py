@@ -64,29 +64,14 @@ def test_three_members_that_start_at_once_serve_only_root(tmp_path, monkeypatch)
         wait_until(lambda: logs_in(member, "s3cret"), what="root logs in as before")
 
 
-def test_a_cluster_of_an_earlier_version_keeps_its_clients_except_in_the_etcd_image(tmp_path, monkeypatch):
+def test_the_password_protects_a_cluster_that_was_open(tmp_path, monkeypatch):
     with ClusterProcesses(tmp_path, 1) as cluster:
         member = cluster[0]
-        next(tmp_path.rglob("new-cluster")).resolve().unlink()
-        for variable, value, status, logged in (
-            ("ALLOW_NONE_AUTHENTICATION", "no", 200, "NOT PROTECTED by Bitnami's variables"),
-            ("ETCD_ROOT_PASSWORD", "s3cret", 200, "NOT PROTECTED: authentication is off"),
-            ("KVCLUSTER_IMAGE", "etcd", 400, "turned authentication on"),
-        ):
-            monkeypatch.setenv(variable, value)
-            member.kill()
-            member.start()
-            assert first_answer_to_a_put(member) == status
-            wait_until(lambda logged=logged: logged in member.log_text, what=logged)
-
-
-def test_members_that_join_an_old_cluster_lock_no_client_out(tmp_path, monkeypatch):
-    with ClusterProcesses(tmp_path, 1) as cluster:
-        next(tmp_path.rglob("new-cluster")).resolve().unlink()
-        cluster[0].restart()
-        for variable, value in (("ALLOW_NONE_AUTHENTICATION", "no"), ("ETCD_ROOT_PASSWORD", "s3cret")):
-            monkeypatch.setenv(variable, value)
-            assert first_answer_to_a_put(cluster.add_reader()) == 200
+        assert first_answer_to_a_put(member) == 200
+        monkeypatch.setenv("ETCD_ROOT_PASSWORD", "s3cret")
+        member.kill()
+        member.start()
+        assert first_answer_to_a_put(member) == 400
 
 
 def test_a_member_that_joins_a_new_cluster_refuses_or_protects_it(tmp_path, monkeypatch):

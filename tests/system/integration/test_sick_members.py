@@ -24,7 +24,6 @@ from kvtest.members.relayed import local_url, relayed
 from kvtest.one_address import OneAddress
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
-from kvtest.released.checkouts import released_kvnode
 from kvtest.waiting import DEADLINE_S, until
 from kvtools.changes.prefer_follower import spare_leader
 from kvtools.console.members import Members, health
@@ -295,20 +294,3 @@ async def test_the_operator_waits_once_for_a_frozen_member_and_its_leader_confir
         await asyncio.wait_for(until(is_confirmed), DEADLINE_S)
     finally:
         trio.sick.resume()  # or its relay can't close
-
-
-@pytest.mark.outside
-async def test_the_operator_recognizes_an_isolated_member_of_an_earlier_release(tmp_path):
-    async with relayed(tmp_path, released_kvnode("4b48c0ff", tmp_path)) as trio:
-        trio.isolate(trio.sick)
-
-        async def is_cut_off():
-            found = (await MemberClient().observe(dict(enumerate(trio.urls)))).ailments.get(0)
-            return (
-                found
-                and found.keeps_clients
-                and not found.is_catching_up
-                and f"reach member {trio.ids[trio.other]:x}" in found.why
-            )
-
-        await until(is_cut_off)

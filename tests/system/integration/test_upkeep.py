@@ -67,7 +67,7 @@ async def test_compaction_and_restarts_leave_all_members_with_the_same_hash(
     for member in trio:
         member.kill()
     # Each compaction has saved the index. A member also starts if the saved index is damaged or missing.
-    damaged, gone, _ = (next(member.data_dir.glob("state-*/index")) for member in trio)
+    damaged, gone, _ = (next(member.home.glob("state-*/index")) for member in trio)
     damaged.write_bytes(damaged.read_bytes()[:-20])
     gone.unlink()
     await asyncio.to_thread(trio.start)
@@ -114,7 +114,7 @@ async def test_the_index_is_saved_for_a_compaction_that_begins_during_another(cl
             await client.compact(revisions[-1])
 
     async def is_saved() -> bool:
-        first = next(read_index(member.data_dir / "state-1"), None)
+        first = next(read_index(member.home / "state-1"), None)
         return first is not None and decode_first(first).revision >= revisions[-1]
 
     await until(is_saved, what="the index is saved for the second compaction")
@@ -160,7 +160,7 @@ async def test_the_space_of_compacted_large_values_is_freed_although_somebody_re
     def retired_bytes() -> int:
         """The space of files that the log no longer needs."""
         files = []
-        for path in member.data_dir.glob("state-*/values/*"):
+        for path in member.home.glob("state-*/values/*"):
             with suppress(FileNotFoundError):  # the member has just deleted it
                 files.append(path.stat())
         return sum(file.st_blocks * 512 for file in files if file.st_nlink == 1)
@@ -288,7 +288,7 @@ async def test_a_member_needs_one_snapshot_however_much_is_written_meanwhile(
         while min(member.compacted_index for member in members[:2]) < 40:
             await write("before")
         receiver.start()
-        await until(lambda: len(list(receiver.data_dir.glob("state-*"))) == 2, what="a snapshot arrives")
+        await until(lambda: len(list(receiver.home.glob("state-*"))) == 2, what="a snapshot arrives")
         await write("meanwhile")
         gate.touch()
         async with Client(receiver.client_url) as reader:

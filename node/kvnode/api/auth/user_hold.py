@@ -17,7 +17,6 @@ from kvnode.status import KvError, StatusCode
 
 __all__ = ["AWAITED_ROLE_VARIABLE", "UserHold"]
 
-#: An environment variable, because older members would refuse to start with an unknown flag.
 AWAITED_ROLE_VARIABLE: Final = "KVNODE_AWAITED_ROLE"
 #: The operator's users have a role with this prefix.
 _OPERATOR_ROLE_PREFIX: Final = "kvuser:"

@@ -105,9 +105,8 @@ class FollowService:
             await member.leveling.allow_in_empty_cluster(CommandKind.FOLLOW)
         elif request.step == FollowRequest.ATTACH:
             # OTHER_HISTORY means that the source's history no longer matches this cluster's copy.  Attaching
-            # clears the recorded problem, and a follower of 0.2.0 would do that without understanding it.  So
-            # the follower must confirm that the copy may be given up, by sending this cluster's current
-            # revision.
+            # clears the recorded problem, so the follower must confirm that the copy may be given up, by
+            # sending this cluster's current revision.
             is_given_up = request.revision == member.applier.store.current_revision
             if following.state.problem.startswith(_OTHER_HISTORY) and not is_given_up:
                 raise FollowRefusedError(following.state.problem)

@@ -1,15 +1,15 @@
 """Handles the environment variables that Bitnami's image adds to etcd's.
 
 Silently ignoring a variable such as ETCD_ROOT_PASSWORD would leave the data unprotected.  So if such a
-variable is invalid or unsupported, a new cluster refuses to start.
+variable is invalid or unsupported, the member refuses to start.
 """
 
 from collections.abc import Mapping
 from pathlib import Path
 
+from kvnode.cli.data_dir import data_dir_of, has_data
 from kvnode.cli.flag_table import flag_of_variable
 from kvnode.cli.flags import CommandLine, FlagError
-from kvnode.cli.old_releases import data_dir_of, has_data
 from kvnode.config.flag import Treatment
 
 __all__ = [
@@ -85,28 +85,9 @@ def with_protections(line: CommandLine, environment: Mapping[str, str]) -> Comma
     Raises:
         FlagError: The variables ask for a protection that this member would not give.
     """
-    try:
-        password = _checked_password(line, environment)
-    except FlagError as error:
-        if line.replaces_etcd or _is_new_cluster(line):
-            raise
-        # Versions before 0.4.0 ignored these variables, and their clusters must still start.
-        return line._replace(unprotected=str(error))
+    password = _checked_password(line, environment)
     unknown = [name for name in line.unknown_variables if name not in _LOGIN_VARIABLES]
     return line._replace(root_password=password, unknown_variables=unknown)
-
-
-def _is_new_cluster(line: CommandLine) -> bool:
-    """Whether the cluster was created by 0.4.0 or later, so that these variables are enforced.
-
-    A member that is about to join can't know this until it has asked its peers.  It gets False here, and
-    ``open_databases`` checks again later.
-    """
-    from kvnode.storage.directory.data_dir import is_of_new_cluster  # slow to import
-
-    if has_data(line):
-        return is_of_new_cluster(data_dir_of(line))
-    return line.values["initial-cluster-state"] != "existing"
 
 
 def _checked_password(line: CommandLine, environment: Mapping[str, str]) -> str:

@@ -3,7 +3,6 @@
 import logging
 import ssl
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +16,7 @@ from kvnode.net.tls.files import (
     read_key,
     trusts_any,
 )
-from kvnode.net.tls.names import common_name, describe, is_for, names_of, serves
+from kvnode.net.tls.names import common_name, is_for, names_of, serves
 from kvnode.net.tls.openssl import accept_like_go
 from kvnode.net.tls.revocation import RevocationList
 from kvnode.net.tls.trust import TrustedCas
@@ -123,28 +122,8 @@ def client_context(config: TlsConfig | None) -> ssl.SSLContext:
     _load_chain(
         context, config.client_cert_file or config.cert_file, config.client_key_file or config.key_file
     )
-    context.check = CertificateCheck(config if _checks_server_names(config) else _without_name_checks(config))
+    context.check = CertificateCheck(config)
     return context
-
-
-def _checks_server_names(config: TlsConfig) -> bool:
-    """Return whether the allowed names also apply to the server certificates of the peers that we dial.
-
-    In etcd they always do.  But released kvnode versions check only client certificates.  A cluster with
-    separate client and server certificates may therefore have server certificates without an allowed name,
-    and must keep working after an upgrade.  So such a member checks its peers' server certificates only if
-    its own would pass.
-    """
-    if config.client_cert_file is None or not (config.allowed_common_names or config.allowed_hostnames):
-        return True
-    try:
-        return not _name_refusal(config, describe(read_certificates(config.cert_file)))
-    except ValueError:
-        return True
-
-
-def _without_name_checks(config: TlsConfig) -> TlsConfig:
-    return replace(config, allowed_common_names=(), allowed_hostnames=())
 
 
 def _verify_like_go(context: ssl.SSLContext) -> None:
@@ -178,7 +157,7 @@ def _load_trusted(context: ssl.SSLContext, path: Path) -> None:
     trusted = read_certificates(path)
     if not trusted:
         # Not an error, because etcd also starts with such a file.  It is read again when it changes.
-        warn("no certificate will be trusted", f"the CA file {path} has no certificate in PEM format")
+        warn("no certificate will be trusted", f"the CA file {path} has no certificate in PEM format (UTF-8)")
         return
     try:
         with as_file(trusted, path) as file:
@@ -192,7 +171,7 @@ def _load_chain(context: ssl.SSLContext, cert_file: Path, key_file: Path) -> Non
         chain, key = read_certificates(cert_file), read_key(key_file)
         if not chain:
             raise CertificateError(
-                f"{cert_file} has no certificate in PEM format (-----BEGIN CERTIFICATE-----)"
+                f"{cert_file} has no certificate in PEM format (-----BEGIN CERTIFICATE-----, in UTF-8)"
             )
         with as_file(chain, cert_file) as chain_path, as_file(key, key_file) as key_path:
             # Without a password, OpenSSL could ask for one on the terminal.
@@ -214,7 +193,9 @@ def _reason(error: Exception) -> str:
 def require_trusted(config: TlsConfig) -> None:
     """Raise ``CertificateError`` if the CA file has no certificate, for example while it is being written."""
     if config.trusted_ca_file is not None and not read_certificates(config.trusted_ca_file):
-        raise CertificateError(f"the CA file {config.trusted_ca_file} has no certificate in PEM format")
+        raise CertificateError(
+            f"the CA file {config.trusted_ca_file} has no certificate in PEM format (UTF-8)"
+        )
 
 
 class _HandshakeContext(ssl.SSLContext):

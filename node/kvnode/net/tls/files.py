@@ -62,7 +62,7 @@ def read_key(path: Path) -> bytes:
         raise CertificateError(f"the key in {path} needs a password; remove that with `openssl pkey`")
     if key := pem.plain_key(content):
         return key
-    raise CertificateError(f"{path} has no private key in PEM format (-----BEGIN PRIVATE KEY-----)")
+    raise CertificateError(f"{path} has no private key in PEM format (-----BEGIN PRIVATE KEY-----, in UTF-8)")
 
 
 def read_revoked(path: Path) -> dict[int, list[set[str]]]:

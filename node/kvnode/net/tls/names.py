@@ -2,16 +2,12 @@
 
 import contextlib
 import ipaddress
-import re
 from collections.abc import Mapping
 from typing import Any
 
 __all__ = ["address_of", "addresses", "common_name", "describe", "dns_names", "is_for", "names_of", "serves"]
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
-
-#: Host names that OpenSSL can match with a wildcard.  Group 1 is the parent domain, of at least two labels.
-_WILDCARD_HOST = re.compile(r"[a-z0-9-]+((?:\.[a-z0-9-]+){2,})")
 
 
 def common_name(certificate: Mapping[str, Any] | None) -> str | None:
@@ -45,13 +41,8 @@ def serves(certificate: Mapping[str, Any], host: str) -> bool:
     if address_of(host) is not None:
         return is_for(certificate, host)
     host = host.lower()
-    if names := dns_names(certificate):
-        return any(name.lower() == host if name.endswith(".") else _matches(name, host) for name in names)
-    # The certificate has no DNS names, so fall back to its common name, with OpenSSL's rules for wildcards.
-    # Go has no such fallback, but kvnode 0.1.0 has, and existing clusters may rely on it.
-    wildcard_match = _WILDCARD_HOST.fullmatch(host)
-    accepted_names = (host, f"*{wildcard_match[1]}") if wildcard_match else (host,)
-    return any(name.isascii() and name.lower() in accepted_names for name in _common_names(certificate))
+    names = dns_names(certificate)
+    return any(name.lower() == host if name.endswith(".") else _matches(name, host) for name in names)
 
 
 def _matches(pattern: str, host: str) -> bool:

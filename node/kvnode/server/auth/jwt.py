@@ -73,7 +73,7 @@ class _VerifiedToken(NamedTuple):
     caller: Caller
     #: Seconds since the epoch, or None for never.
     expires_s: float | None
-    #: None in the tokens of etcd, of kvnode 0.2.0 and of other issuers.
+    #: None in the tokens of etcd and of other issuers.
     password_id: object
 
 

@@ -63,8 +63,6 @@ class NewMember(NamedTuple):
     cluster_id: int
     member_id: int
     founders: Mapping[str, tuple[int, tuple[str, ...]]] | None
-    is_new_cluster: bool = True
-    """False if a version before 0.4.0 has founded the cluster."""
 
 
 async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
@@ -150,7 +148,7 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
                         raise _lost_disk_error(
                             config, member, cluster, is_reader=fields.get("is_reader", False)
                         )
-                    return NewMember(cluster, member, None, answer.get("is_new_cluster", False))
+                    return NewMember(cluster, member, None)
         problem = (
             f"none of the {len(answers)} members that answer lists {', '.join(sorted(own_urls))}"
             if answers

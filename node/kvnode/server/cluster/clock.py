@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvnode.apply.history import MAX_TIME_MS
-from kvnode.apply.levels import HISTORY_LEVEL
 from kvnode.base.beat import align_to_tick
 from kvnode.raft.quorum import majority
 from kvnode.server.core.calls import Calls
@@ -70,11 +69,11 @@ class ClusterClock:
             await asyncio.sleep(align_to_tick(CHECK_S))
 
     def _reachable_voters(self) -> list[int]:
-        """Return the voters whose clock can be read: this member, and connected peers that are new enough."""
+        """Return the voters whose clock can be read: this member, and connected peers."""
         return [
             voter
             for voter in self._node.conf_state.voters
-            if voter == self._node.member_id or (self._transport.feature_level(voter) or 0) >= HISTORY_LEVEL
+            if voter == self._node.member_id or self._transport.feature_level(voter) is not None
         ]
 
     async def _compare(self, voters: Sequence[int]) -> bool:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from math import ceil
 
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, HISTORY_LEVEL, LevelTooLowError, encode_level
+from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, LevelTooLowError, encode_level
 from kvnode.base.beat import align_to_tick
 from kvnode.config.node import NodeConfig
 from kvnode.server.core.calls import Calls
@@ -115,7 +115,7 @@ class LevelRaiser:
         if self._max_level < level:
             return self._cap_text(self._consensus.node.member_id, self._max_level)
         for member_id in self._peer_ids():
-            if (self._transport.feature_level(member_id) or 0) >= HISTORY_LEVEL:  # older peers lack the flag
+            if self._transport.feature_level(member_id) is not None:
                 max_level = int(await self._transport.call(member_id, _METHOD, b"", ASK_TIMEOUT_S))
                 if max_level < level:
                     return self._cap_text(member_id, max_level)

@@ -79,15 +79,9 @@ async def open_databases(
 
     _warn_of_other_files(config, data)
     new_member = await begin(config, ask_cluster)
-    # ``config.unprotected`` is an error message, set if environment variables for Bitnami's etcd image ask
-    # for protection that can't be provided.  That is fatal, except when joining a cluster that was founded
-    # before version 0.4.0.
-    if new_member.is_new_cluster and config.unprotected:
-        raise StartError(config.unprotected, exit_code=ExitCode.CONFIG)
     identity = Identity(cluster_id=new_member.cluster_id, member_id=new_member.member_id)
     # The data normally goes under ``member/``, where scripts written for etcd expect it.  No such script runs
-    # on the operator's volumes, so its members keep their data at the top level.  They can then be rolled
-    # back to 0.4.0 without a manual step.
+    # on the operator's volumes, so its members keep their data at the top level.
     opened = _create(data, identity, new_member, in_member_folder=not config.is_run_by_operator)
     data.watch_crashes()
     return identity, opened
@@ -116,13 +110,7 @@ def _create(
     founders = new_member.founders
     if founders is None:
         log.info("joining cluster %x as member %x", identity.cluster_id, identity.member_id)
-        return data.create(
-            identity,
-            None,
-            lambda engine: None,
-            is_new_cluster=new_member.is_new_cluster,
-            in_member_folder=in_member_folder,
-        )
+        return data.create(identity, None, lambda engine: None, in_member_folder=in_member_folder)
     records = [
         MemberRecord(MemberId(member_id), name, tuple(sorted(urls)), (), False)
         for name, (member_id, urls) in founders.items()

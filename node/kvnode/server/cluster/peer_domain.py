@@ -52,7 +52,6 @@ def _any_in(domain: str, urls: Iterable[str]) -> bool:
 
 
 def _copied_member_error(domain: str, evidence: str) -> StartError:
-    # Operators before 0.3.0 recognize this error by the name of the flag.
     return StartError(
         f"this member is a copy, and would disturb its original: --peer-domain is {domain}, but {evidence}"
         f" {ReasonCode.COPIED_DATA.tag()}",

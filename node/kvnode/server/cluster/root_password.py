@@ -13,7 +13,6 @@ from kvnode.config.node import NodeConfig
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
-from kvnode.storage.directory.data_dir import is_of_new_cluster
 
 __all__ = ["require_root_password"]
 
@@ -21,7 +20,7 @@ log = logging.getLogger(__name__)
 
 
 async def require_root_password(config: NodeConfig, consensus: Consensus, state: State) -> None:
-    """Turn authentication on in a new cluster.  If it was on already, root keeps the password that it has.
+    """Turn authentication on.  If it was on already, root keeps the password that it has.
 
     Several members may do this at once.  They propose the commands as an anonymous client, so once one member
     has turned authentication on, the remaining commands of the others are refused.
@@ -31,13 +30,6 @@ async def require_root_password(config: NodeConfig, consensus: Consensus, state:
     """
     password = config.root_password.encode()
     if not state.applier.auth.is_enabled:
-        if not (config.replaces_etcd or is_of_new_cluster(config.data_dir)):
-            # Versions before 0.4.0 ignored the variable, so their clusters' clients have no password.
-            log.warning(
-                "NOT PROTECTED: authentication is off, and ETCD_ROOT_PASSWORD applies only to new clusters."
-                " Run `kvctl user add root`, give the clients their passwords, and run `kvctl auth enable`"
-            )
-            return
         hashed = await asyncio.to_thread(bcrypt.hashpw, password, bcrypt.gensalt(config.bcrypt_cost))
         text = base64.b64encode(hashed).decode()
         for kind, request in (

@@ -62,19 +62,17 @@ def effective_plan(previous: EffectivePlan, measured: Measurements) -> Effective
     return EffectivePlan(with_data(plan, data), inherited, tolerated)
 
 
-def inheritance_at_start(
-    saved: Inheritance | None, limit_bytes: int, data_bytes: int, *, was_limit_enforced: bool
-) -> int:
+def inheritance_at_start(saved: Inheritance | None, limit_bytes: int, data_bytes: int) -> int:
     """Return the inheritance of a store that has just opened.  ``saved`` is that of the previous run.
 
-    ``was_limit_enforced`` means that every write to this store passed the memory checks.  Such a store can
+    If that run had no inheritance, every write to this store passed the memory checks.  Such a store can
     exceed ``Plan.data`` because a flood of writes has filled the reserve (``Plan.spare``).  A restart must
     not give the flood more room, so this store gets an inheritance only if it exceeds the reserve too.
     """
     if saved is not None and saved.size_bytes and saved.limit_bytes == limit_bytes:
         return saved.size_bytes
     plan = plan_for(limit_bytes)
-    was_limit_enforced = was_limit_enforced if saved is None else not saved.size_bytes
+    was_limit_enforced = saved is not None and not saved.size_bytes
     return data_bytes if data_bytes > (plan.capacity if was_limit_enforced else plan.data) else 0
 
 

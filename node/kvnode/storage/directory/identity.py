@@ -7,18 +7,12 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.storage.directory.layout import IDENTITY, DataPaths
-from kvnode.storage.durable import write_file
 from kvnode.storage.errors import DAMAGE_ERRORS, DataDirectoryDamagedError, DataDirectoryError
 
-__all__ = ["LEVELED_VERSION", "Identity", "encode_identity", "raise_format_version", "read_identity"]
+__all__ = ["FORMAT_VERSION", "Identity", "encode_identity", "read_identity"]
 
-#: Since format 4, the state database may refer to large values in the Raft log's files.  A directory in
-#: format 3 is still readable, and is marked as format 4 when it is opened.
-_FORMAT_VERSION: Final = 4
-#: Format 5 has the same layout as format 4.  It is set once the cluster's feature level is above 0, to lock
-#: out kvnode 0.1.0, which would skip commands that it doesn't know.  The level itself is in the state
-#: database.
-LEVELED_VERSION: Final = 5
+#: ``migration`` describes the earlier formats.
+FORMAT_VERSION: Final = 5
 _READABLE_VERSIONS: Final = (3, 4, 5)
 
 
@@ -52,15 +46,7 @@ def read_identity(directory: Path | DataPaths) -> Identity | None:
     return _decode_identity(file, text)
 
 
-def raise_format_version(paths: DataPaths, version: int = _FORMAT_VERSION) -> None:
-    """Keep older versions out of a directory, because they would misread what this one writes."""
-    file = paths.entry(IDENTITY)
-    identity = read_identity(paths)
-    if identity is not None and json.loads(file.read_bytes())["format_version"] < version:
-        write_file(file, encode_identity(identity, version))
-
-
-def encode_identity(identity: Identity, version: int = _FORMAT_VERSION) -> bytes:
+def encode_identity(identity: Identity, version: int = FORMAT_VERSION) -> bytes:
     fields = {
         "format_version": version,
         "cluster_id": f"{identity.cluster_id:016x}",

@@ -4,14 +4,14 @@ The data consists of *entries*: the files and folders that ``is_data`` accepts, 
 and ``identity.json``.  There are two layouts.
 
 A *nested* directory has its entries in ``member/snap/kvnode`` (``HOME``), because scripts written for etcd
-copy, move or delete the folder ``member``.  Its top level has a symlink to each entry; see ``old_releases``.
+copy, move or delete the folder ``member``.
 
-A *flat* directory has its entries at the top level.  It is never converted automatically: the manual of
-version 0.4.0 tells users to delete ``member`` after an import from etcd, which would then delete their data.
+A *flat* directory has its entries at the top level.  It is never converted automatically: its owner may
+delete ``member`` after an import from etcd, which would then delete the data.
 
-A nested directory may have real entries at its top level too: they have not been moved yet, or an earlier
-version has written them.  But archiving tools also turn symlinks into copies, empty folders, short files or
-other symlinks.  None of these substitutes may hide the data in ``HOME``.
+A nested directory may have real entries at its top level too: they have not been moved yet.  Until
+``migration`` deletes them, it may also have a symlink to each entry, which archiving tools turn into copies,
+empty folders, short files or other symlinks.  None of these substitutes may hide the data in ``HOME``.
 """
 
 import filecmp
@@ -30,7 +30,6 @@ __all__ = [
     "HOME",
     "IDENTITY",
     "LOG",
-    "NEW_CLUSTER",
     "REMOVED",
     "RUN_COUNT",
     "STATE_PREFIX",
@@ -47,7 +46,6 @@ HOME: Final = "member/snap/kvnode"
 FOUNDED: Final = "founded"
 IDENTITY: Final = "identity.json"
 LOG: Final = "log"
-NEW_CLUSTER: Final = "new-cluster"
 REMOVED: Final = "removed"
 RUN_COUNT: Final = "run-count"
 STATE_PREFIX: Final = "state-"
@@ -133,7 +131,7 @@ class DataPaths:
 
 
 def is_data(name: str) -> bool:
-    return name in (FOUNDED, IDENTITY, LOG, NEW_CLUSTER, REMOVED, RUN_COUNT) or bool(_STATE.fullmatch(name))
+    return name in (FOUNDED, IDENTITY, LOG, REMOVED, RUN_COUNT) or bool(_STATE.fullmatch(name))
 
 
 def is_own_link(path: Path) -> bool:

@@ -3,8 +3,7 @@
 The two can be separated: by ``--wal-dir``, by a restore, or by a copy.  So the log has a record that names
 its owner, and the directory of each state generation has the same bytes in a file.
 
-Version 0.1.0 doesn't write, read or delete the record or the file.  So any state may lack the file.  Such a
-state is compared with the log by its content, and then gets the file.  The record is always written first.
+The record is always written first.  For a state that lacks the file, see ``migration``.
 """
 
 import secrets
@@ -18,7 +17,7 @@ from kvnode.raft.types import NO_MEMBER
 from kvnode.storage.durable import is_directory, write_file
 from kvnode.storage.engine import LogEngine, ReadView
 from kvnode.storage.errors import StorageCorruptError, error_for
-from kvnode.storage.keyspace import LOG_OWNER, member_key, meta_key, removed_key
+from kvnode.storage.keyspace import LOG_OWNER
 from kvnode.storage.log_store import LogStore
 from kvnode.storage.seal import read_seal
 
@@ -26,7 +25,6 @@ __all__ = [
     "LogOwner",
     "check_position",
     "is_used",
-    "mismatch_of",
     "owner_of_log",
     "owner_of_state",
     "write_owner",
@@ -51,13 +49,13 @@ class LogOwner(NamedTuple):
 
 
 def owner_of_log(engine: ReadView) -> LogOwner | None:
-    """Return the owner that a log names; None for a log of 0.1.0."""
+    """Return the owner that a log names; None if it names none."""
     record = engine.get(LOG_OWNER)
     return None if record is None else LogOwner(*_OWNER.unpack(record))
 
 
 def owner_of_state(state: Path) -> LogOwner | None:
-    """Return the owner that a state's log must name; None for a state of 0.1.0.
+    """Return the owner that a state's log must name; None if the state lacks the file.
 
     Raises:
         StorageCorruptError: The file is damaged.
@@ -91,23 +89,6 @@ def write_owner(owner: LogOwner, state: Path, log: LogEngine | None = None) -> N
 def is_used(log: LogStore) -> bool:
     """Return whether a log has more than what a first start or a restore creates."""
     return log.last_index() > GENESIS_INDEX or log.hard_state.vote != NO_MEMBER
-
-
-def mismatch_of(log: LogStore, state: ReadView, cluster_id: int) -> str:
-    """Return the evidence that a log, a state and an identity are of different clusters, or "" if none."""
-    stored = state.get(meta_key("cluster_id"))
-    if stored is None:
-        return ""  # the member has joined, and has not received a state yet
-    if (found := int.from_bytes(stored, "big")) != cluster_id:
-        return f"the state belongs to cluster {found:x}"
-    # The state keeps the ID of every member, even after its removal, and is never older than the log's last
-    # snapshot.  So if that snapshot lists a member that the state doesn't know, the log is from another
-    # cluster.
-    voters, learners = log.snapshot().conf_state
-    for member in (*voters, *learners):
-        if state.get(member_key(member)) is None and state.get(removed_key(member)) is None:
-            return f"it belongs to a cluster with member {member:x}"
-    return ""
 
 
 def check_position(log: LogStore, state: ReadView, path: Path) -> None:

@@ -7,8 +7,8 @@ time too would double the write latency, so that is deferred until the log is id
 failure can leave a stale marker.  A busy log depends less on the marker, because each synced record proves
 that the earlier records are on disk.
 
-The marker is overwritten in place, within one sector.  Versions up to 0.4.0 ignore it.  That is safe:
-they only append to the log, so the bytes that the marker covers are still synced.
+The marker is overwritten in place, within one sector.  A marker that is behind is safe:
+the log only grows, so the bytes that the marker covers are still synced.
 """
 
 import os

@@ -289,18 +289,16 @@ async def test_a_store_that_opens_too_full_keeps_its_room_until_it_shrinks(site,
     await site.start(memory_limit_bytes=2 * LIMIT_BYTES)
     await site.fill(getattr(usual, row) + 20_000)
     if is_old:
-        (site.directory / "new-cluster").resolve().unlink()
         await site.stop()
-        (site.directory / "state-1/inherited-memory").unlink()
+        next(site.directory.rglob("inherited-memory")).unlink()
     await site.start()
     assert (await site.flood(lambda number: puts(b"/more/", number)) > 10) == inherits
     await site.ask(pb.CompactionRequest(revision=await site.delete(b"/")))
     await until(lambda: site.budget.plan == usual)
 
 
-async def test_a_restart_gives_a_flood_no_more_room_in_an_old_or_restored_store(site):
+async def test_a_restart_gives_a_flood_no_more_room(site):
     await site.start()
-    (site.directory / "new-cluster").resolve().unlink()
     await site.flood(lambda number: puts(b"/flood/", number))
     await site.start()
     assert site.budget.is_full

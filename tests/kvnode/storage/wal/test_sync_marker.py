@@ -166,7 +166,7 @@ def test_a_marker_that_is_spoiled_or_of_another_log_is_replaced(tmp_path):
 def test_a_member_notes_its_writes_and_starts_with_stale_bytes_after_them(tmp_path):
     with ClusterProcesses(tmp_path, 1) as cluster:
         [member] = cluster.members
-        log = member.data_dir / "log"
+        log = member.home / "log"
         with Client(member.client_url) as client:
             client.put("key", "v" * 5000)
         wait_until(lambda: (marker := read_marker(str(log))) and marker.end > 5000)
@@ -181,9 +181,9 @@ def test_a_member_notes_its_writes_and_starts_with_stale_bytes_after_them(tmp_pa
 def test_the_leader_repairs_a_member_that_has_dropped_an_acknowledged_write(tmp_path):
     with ClusterProcesses(tmp_path, 3) as cluster:
         member, earlier = cluster.followers()[0], tmp_path / "earlier"
-        log = member.data_dir / "log"
+        log = member.home / "log"
         member.kill()
-        shutil.copytree(member.data_dir, earlier)
+        shutil.copytree(member.home, earlier)
         member.start()
         member.wait_ready()
         with Client(member.client_url) as client:
@@ -192,7 +192,7 @@ def test_the_leader_repairs_a_member_that_has_dropped_an_acknowledged_write(tmp_
         member.kill()
         # A power failure sets the state and the marker back, and the disk loses the log's end.
         for state in earlier.glob("state-*"):
-            shutil.rmtree(target := (member.data_dir / state.name).resolve())
+            shutil.rmtree(target := member.home / state.name)
             state.rename(target)
         shutil.copy(earlier / "log" / MARKER_FILE, log)
         overwrite(log, segment_files(log)[-1].read_bytes().index(b"precious"), bytes(4096))

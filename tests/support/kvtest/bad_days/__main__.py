@@ -29,7 +29,7 @@ class Hunt:
         self._settings = Settings(released={name: unpack(RELEASES[name], directory) for name in RELEASES})
         if former:
             self._settings = replace(self._settings, former=former.resolve(), patience_s=_FORMER_PATIENCE_S)
-        self.sources = ["kvcluster", *["etcd"] * bool(program("etcd")), *(["0.2.0"] if former else RELEASES)]
+        self.sources = ["kvcluster", *["etcd"] * bool(program("etcd")), *([] if former else RELEASES)]
         self.outcomes: list[tuple[str, Outcome]] = []
 
     def play(self, story: str, name: str) -> None:

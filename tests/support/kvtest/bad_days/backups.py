@@ -205,10 +205,8 @@ class Backups:
         if not windows:
             return
         stage = self._stage
-        # Only the files of version 0.2.0 can be unproven.
-        may_be_unproven = stage.upgraded_s and has_history(stage.checkout) and not stage.is_ordinary
         rule = "" if self._has_lost_files else "must-verify"
-        self.archive.kvctl("verify", *["--allow-unproven"] * bool(may_be_unproven), rule=rule)
+        self.archive.kvctl("verify", rule=rule)
         if windows[-1].get("generation", 1) > 1:
             self._restore(rule="needs-no-person" * stage.is_ordinary)
         first_s, last_s = map(

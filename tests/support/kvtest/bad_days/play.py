@@ -23,7 +23,7 @@ from kvtest.bad_days.standbys import Standbys
 __all__ = ["RELEASES", "SOURCES", "play"]
 
 #: With one of these as the source, everything runs that release until the story upgrades it.
-RELEASES = {"0.2.0": "2184b70", "0.3.0": "b4ff4e1e"}
+RELEASES = {"0.10.0": "ef515926"}
 SOURCES = ("kvcluster", "etcd", *RELEASES)
 _TRAITS = r"three|auth|tls|bucket|key|level1|scheduled|2\^\d+"
 #: After these events, no alarm and no refusal is justified.

@@ -138,7 +138,7 @@ _UPGRADE = {
 def story_of(seed: int, sources: Sequence[str]) -> str:
     chance = random.Random(seed)
     choose = chance.choice
-    kind = choose([*["kvcluster"] * 5, "etcd", "0.2.0", "0.3.0"])
+    kind = choose([*["kvcluster"] * 5, "etcd", "0.10.0", "0.10.0"])
     kind = kind if kind in sources else "kvcluster"
     theme = _MOVES if kind == "etcd" else choose([*[_BACKUPS, _LIFE] * 3, _MOVES, _MOVES, _BOTH])
     grammar = _COMMON | theme | (_UPGRADE if kind[0].isdigit() else {})

@@ -70,7 +70,7 @@ class Host:
 
     def state_directories(self) -> set[Path]:
         """The member's databases. A snapshot arrives in a new one."""
-        return set(self.member.data_dir.glob("state-*"))
+        return set(self.member.home.glob("state-*"))
 
     def fill(self) -> None:
         """Fill the disk."""

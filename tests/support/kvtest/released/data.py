@@ -147,7 +147,7 @@ def _make(release: str, scratch: Path) -> None:
     with connect(member) as call:
         _write_history(call)
     member.restart(is_clean=True)  # LevelDB now has a table as well
-    [unsynced] = member.data_dir.glob("state-1/*.log")
+    [unsynced] = member.home.glob("state-1/*.log")
     synced_bytes = unsynced.stat().st_size
     program = [*command[:-2], "-c", "from kvtools.ctl import main; main()"]
     kvctl = [*program, "--endpoints", member.client_url, f"--user=root:{_PASSWORDS['root']}"]
@@ -168,7 +168,7 @@ def _make(release: str, scratch: Path) -> None:
     # As after a power failure, only the Raft log has the last writes.
     assert unsynced.stat().st_size > synced_bytes
     os.truncate(unsynced, synced_bytes)
-    for info_log in member.data_dir.glob("state-1/LOG*"):
+    for info_log in member.home.glob("state-1/LOG*"):
         info_log.unlink()
     _ARCHIVES.mkdir(exist_ok=True)
     with tarfile.open(_ARCHIVES / f"{release}.tar.gz", "w:gz") as archive:

@@ -1,4 +1,4 @@
-"""Compatibility with backup archives and settings from old releases.
+"""What a reader must know about the files that earlier releases wrote.  Archives are never rewritten.
 
 The archiver is the process that continuously copies a cluster's changes into an archive.  In version 0.2.0,
 it resumed after an outage without checking that the cluster was still the same.  It also stamped the missed
@@ -15,7 +15,6 @@ from statistics import median_low
 from typing import Final, NamedTuple
 
 __all__ = [
-    "AWS_METADATA_VARIABLE",
     "DEFAULT_POLL_MS",
     "GENERATIONS_MARKER",
     "Interruptions",
@@ -23,11 +22,7 @@ __all__ = [
     "max_segment_pause_ms",
 ]
 
-#: 0.2.0 took the address of the metadata service from obstore's variable, which botocore doesn't read.
-AWS_METADATA_VARIABLE: Final = "AWS_METADATA_ENDPOINT"
-#: An archive begins a new generation when the cluster's history changes, as after a restore.  Version 0.2.0
-#: reads only the first generation, and would restore stale data as the latest state.  A file with this name
-#: prevents that: 0.2.0 takes it for a newer format, and refuses the archive.
+#: Up to 0.10.0, an archive with several generations has this empty file.  It only looks like a newer format.
 GENERATIONS_MARKER: Final = "v2-0000000000000000/snapshots/see-the-later-generations"
 #: The default time between two polls of 0.2.0.
 DEFAULT_POLL_MS: Final = 4000
