@@ -22,7 +22,7 @@ watchNamespaces: []
 
 # What the authors of resources may have the operator use. See docs/security.md.
 consent:
-  mode: Auto # Enforce, or Warn. Auto enforces, unless the installation began with a version before 0.3.0
+  mode: Enforce # or Warn. Auto means Enforce
   issuers: [] # allowed besides a namespace's own Issuers, such as shop/ClusterIssuer/company. "*/..." for all namespaces
 
 rbac:

@@ -99,6 +99,8 @@ def _resources() -> Iterator[str]:
 
 def _fields(schema: Mapping[str, Any], prefix: str = "") -> Iterator[Sequence[str]]:
     for name, field in schema.get("properties", {}).items():
+        if field.get("x-kubernetes-validations", [{}])[0].get("rule") == "false":
+            continue  # the CRD lists it only to refuse it
         item = field.get("items", {})
         kind = f"list of {item.get('type', 'object')}s" if item else _type(field)
         default = f"`{json.dumps(field['default'])}`" if "default" in field else ""

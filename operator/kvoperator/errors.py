@@ -9,7 +9,6 @@ OperatorError
   MemberError             a call to the members failed
     MemberNotReadyError   a learner has not caught up yet; ask again
     MemberRefusedError    the members refuse the change
-      MemberTooOldError   their version lacks the call
     SecretMissingError    a Secret for connecting to them is missing or incomplete
   LeadershipLostError     this process may no longer act
 """
@@ -24,7 +23,6 @@ __all__ = [
     "MemberError",
     "MemberNotReadyError",
     "MemberRefusedError",
-    "MemberTooOldError",
     "OperatorError",
     "SecretMissingError",
 ]
@@ -68,10 +66,6 @@ class MemberNotReadyError(MemberError):
 
 class MemberRefusedError(MemberError):
     """The members refuse the change, for example because it would endanger the quorum."""
-
-
-class MemberTooOldError(MemberRefusedError):
-    """The members' version doesn't have this call."""
 
 
 class SecretMissingError(MemberError):

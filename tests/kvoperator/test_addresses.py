@@ -42,11 +42,11 @@ async def test_grpc_and_http_dial_the_pod_and_check_the_certificate_for_its_name
 
         async def answers():
             report = await operator.observe({0: right})
-            return report.membership and await operator.feature_level(right) is not None
+            return report.membership and await operator.release(right) is not None
 
         await until(answers)
         assert not (await operator.observe({0: wrong})).statuses
-        assert await operator.feature_level(wrong) is None
+        assert await operator.release(wrong) is None
 
 
 async def test_without_tls_requests_name_the_pod_so_that_a_mesh_can_route_them():

@@ -500,24 +500,6 @@ def test_every_character_of_a_location_counts(tmp_path: Path, options: StoreOpti
     assert client.get_object(Bucket=BUCKET, Key=f"{folder}/one")["Body"].read() == b"one"
 
 
-async def test_a_snapshot_that_0_1_0_stored_under_a_cut_name_is_found_by_its_checksum(
-    tmp_path: Path, options: StoreOptions, capsys: pytest.CaptureFixture[str]
-) -> None:
-    async with serving(stream(10)) as endpoint:
-        taken = await take_snapshot(endpoint, place_of(f"s3://{BUCKET}/cut", options))
-    source = f"s3://{BUCKET}/cut#1/apps/demo/daily.snapshot"
-    assert restore_command(source, tmp_path, options) == 1
-    assert f"to s3://{BUCKET}/cut. To restore the last of them" in capsys.readouterr().err
-    assert restore_command(source, tmp_path, options, f"--sha256={'0' * 64}") == 1
-    assert "a later one has overwritten this one" in capsys.readouterr().err
-    assert restore_command(source, tmp_path, options, f"--sha256={taken.sha256}") == 0
-
-    async with serving(stream(20)) as endpoint:
-        exact = await take_snapshot(endpoint, place_of(source, options))
-    assert restore_command(source, tmp_path / "second", options) == 0
-    assert exact.sha256 in capsys.readouterr().out
-
-
 @pytest.mark.parametrize(
     ("missing", "command"),
     [

@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, STATEFUL_SETS, Manifest
 from kvoperator.model import names
-from kvtest.operator import advice
 from kvtest.operator.copies import become_copy
 from kvtest.operator.seeds import sampled
-from kvtest.operator.world import NAME, NAMESPACE, OLD_IMAGES, OLDEST_IMAGE, World
+from kvtest.operator.world import NAME, NAMESPACE, World
 
 pytestmark = pytest.mark.costly
 
@@ -93,7 +92,7 @@ async def check_independent(world: World, original_id: int) -> None:
     ids=str,
 )
 async def test_a_copy_stops_until_the_advised_command_makes_it_independent(backup: dict[str, Any]) -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     original_id = world.cluster.id
     become_copy(world, **backup)
     message = await run(world, 15)
@@ -103,13 +102,13 @@ async def test_a_copy_stops_until_the_advised_command_makes_it_independent(backu
     assert "clusterID" not in world.status()
     follow(world, message)
     await check_independent(world, original_id)
-    assert world.status()["version"] == "a700486"
+    assert world.status()["version"] == "1"
     assert not refusals(world)
 
 
 @pytest.mark.parametrize("seed", sampled(range(60), every=20))
 async def test_a_copy_is_detached_despite_crashes_and_lost_answers(seed: int) -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     original_id = world.cluster.id
     world.random.seed(seed)
     become_copy(world, **{name: world.random.random() < 0.5 for name in (*EVERYTHING, "has_homes")})
@@ -120,7 +119,7 @@ async def test_a_copy_is_detached_despite_crashes_and_lost_answers(seed: int) ->
     await check_independent(world, original_id)
 
 
-async def test_members_of_this_version_never_run_on_a_copy_even_without_an_operator() -> None:
+async def test_members_never_run_on_a_copy_even_without_an_operator() -> None:
     world = await original()
     become_copy(world, **EVERYTHING)
     world.run_controllers()
@@ -138,7 +137,7 @@ async def test_adopted_volumes_that_turn_out_to_be_copies_can_be_detached() -> N
 
 
 async def test_volumes_without_any_evidence_can_be_detached() -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     original_id = world.cluster.id
     become_copy(world, has_homes=False, has_identity=False, has_status=True)
     annotate(world, names.ANNOTATION_DETACH_FROM, "demo-1")
@@ -146,7 +145,7 @@ async def test_volumes_without_any_evidence_can_be_detached() -> None:
 
 
 async def test_volumes_of_a_cluster_with_another_name_are_a_copy() -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     original_id = world.cluster.id
     become_copy(world, has_homes=False)
     annotate(world, names.ANNOTATION_IDENTITY, f"{NAMESPACE}/{original_id:x}")
@@ -159,7 +158,7 @@ async def test_volumes_of_a_cluster_with_another_name_are_a_copy() -> None:
 
 
 async def test_other_requests_are_refused_on_a_copy() -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     original_id = world.cluster.id
     become_copy(world, has_status=True)
     annotate(world, names.ANNOTATION_ADOPT_VOLUMES, f"{original_id:x}")
@@ -182,7 +181,7 @@ async def test_the_original_refuses_to_be_detached() -> None:
 
 
 async def test_a_pod_that_restores_its_volume_stays_but_its_member_never_starts() -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     original_id = world.cluster.id
     become_copy(world, **EVERYTHING)
     for pod in list(world.kube.all(PODS, NAMESPACE)):
@@ -195,16 +194,6 @@ async def test_a_pod_that_restores_its_volume_stays_but_its_member_never_starts(
     world.restoring.clear()
     world.run_controllers()
     assert not world.intruders
-    await check_independent(world, original_id)
-
-
-async def test_the_status_says_what_to_do_about_an_image_that_is_too_old() -> None:
-    world = await original(OLDEST_IMAGE)
-    original_id = world.cluster.id
-    become_copy(world)
-    annotate(world, names.ANNOTATION_DETACH_FROM, "demo-0")
-    assert "Set spec.version to 0.2.0 or later" in await run(world, 12)
-    advice.run(world, *advice.remedies(world))
     await check_independent(world, original_id)
 
 
@@ -264,7 +253,7 @@ async def test_a_copied_volume_does_not_stop_a_cluster_with_data_of_its_own() ->
 
 
 async def test_a_pod_stays_until_its_volume_is_bound() -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     become_copy(world, has_pods=True)
     world.kube.update(CLAIMS, claim(world, 1), lambda one: one.update(status={"phase": "Pending"}))
     for _ in range(8):
@@ -299,7 +288,7 @@ async def test_init_containers_of_a_service_mesh_do_not_hold_up_a_copy() -> None
 async def test_a_copy_stays_known_if_its_volumes_cannot_be_marked(
     evidence: str, is_identity_rewritten: bool
 ) -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     original_id = world.cluster.id
     become_copy(world, has_homes=False, has_identity=False, **{evidence: True})
     if is_identity_rewritten:
@@ -319,7 +308,7 @@ async def test_a_copy_stays_known_if_its_volumes_cannot_be_marked(
 
 @pytest.mark.parametrize("evidence", ["has_pods", "has_workload"])
 async def test_the_last_evidence_of_a_copy_stays_while_nothing_can_be_marked(evidence: str) -> None:
-    world = await original(OLD_IMAGES[1])
+    world = await original()
     original_id = world.cluster.id
     become_copy(world, has_homes=False, **{evidence: True})
     annotate(world, names.ANNOTATION_IDENTITY, f"{NAMESPACE}/{original_id:x}")

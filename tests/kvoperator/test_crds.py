@@ -54,10 +54,7 @@ ACCEPTED_CLUSTERS = [
     ),
     pytest.param({"podTemplate": {"metadata": {"labels": {"team": "a"}}}}, id="own-labels"),
     pytest.param({"repair": {"lostNodeTimeoutSeconds": 300}}, id="lost-node-timeout"),
-    pytest.param({"version": "0.1.0", "image": {"repository": "r", "pullPolicy": "Never"}}, id="image"),
-    pytest.param(
-        {"tls": {"clientSecretName": "a", "peerSecretName": "b", "peerHostName": "c"}}, id="no-mode"
-    ),
+    pytest.param({"version": "0.10.0", "image": {"repository": "r", "pullPolicy": "Never"}}, id="image"),
     pytest.param(
         {"config": {"heartbeatInterval": "300ms", "electionTimeoutMilliseconds": 3000}},
         id="old-and-new-names",
@@ -212,12 +209,6 @@ def test_a_name_that_services_cannot_have_is_refused(api_server: ApiServer, name
             {"tls": None},
             None,
             id="tls-turned-off",
-        ),
-        pytest.param(
-            {"tls": {"mode": "Secret", "clientSecretName": "a", "peerSecretName": "b"}},
-            {"tls": {"client": {"secretName": "a"}, "peer": {"secretName": "b"}}},
-            None,
-            id="tls-under-its-new-names",
         ),
         pytest.param(
             {},
@@ -377,6 +368,9 @@ def test_a_long_snapshot_name_is_refused(api_server: ApiServer) -> None:
 def undescribed(schema: dict[str, Any], path: str) -> Iterator[str]:
     """Paths of the fields without a description."""
     for name, field in schema.get("properties", {}).items():
+        is_refused = field.get("x-kubernetes-validations", [{}])[0].get("rule") == "false"
+        if is_refused:
+            continue
         if not field.get("description"):
             yield f"{path}.{name}"
         yield from undescribed(field.get("items") or field, f"{path}.{name}")

@@ -356,7 +356,7 @@ async def test_only_a_user_that_the_chart_no_longer_lists_is_deleted() -> None:
         assert set(world.accounts.passwords) - {"root"} == found
         return found
 
-    everybody = await users()  # the chart of 0.9.0 has no list
+    everybody = await users()  # without a list, none is deleted
     assert len(everybody) == 4
     annotate(world, names.ANNOTATION_LISTED_USERS, "stays")
     assert await users() == everybody - {"goes"}

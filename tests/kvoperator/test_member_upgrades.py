@@ -182,22 +182,6 @@ async def test_a_restored_status_does_not_bring_the_old_version_back() -> None:
     assert not [line for line in world.log if "statefulsets" in line or "delete" in line]
 
 
-async def test_tls_is_turned_on_only_after_an_upgrade_from_a_version_that_cannot_do_that() -> None:
-    world = await settled(1, version="0.1.0", upgrade={"snapshotTarget": TARGET})
-
-    def template() -> Any:
-        return world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["template"]
-
-    before = template()
-    world.change_spec({"version": "0.2.0", "tls": {"managed": True}})
-    await turns(world, 12)
-    assert template() == before
-    end_snapshots(world, phase="Succeeded")
-    await turns(world, 40, seconds=60)
-    assert world.is_settled()
-    assert "--cert-file" in str(template())
-
-
 async def test_other_changes_go_on_after_a_rollback() -> None:
     world = await settled()
     world.change_spec({"version": CRASHING_VERSION})
@@ -236,13 +220,12 @@ async def test_an_upgrade_can_mend_an_image_with_which_no_member_serves(version:
 @pytest.mark.parametrize(
     ("old", "new", "level", "is_allowed"),
     [
-        ("0.2.0", "0.1.0", 0, True),
-        ("0.2.0", "0.1.0", 1, False),
-        ("main", "v0.1.9-rc1", 1, False),
-        ("0.10.0", "0.2.0", 1, True),
-        ("0.2.0", "a700486", 1, True),
-        ("0.9.0", "0.8.0", 99, False),
-        ("0.9.1", "0.9.0", 99, True),
+        ("0.11.0", "0.10.0", 2, True),
+        ("0.10.0", "0.9.0", 2, False),
+        ("main", "v0.9.9-rc1", 2, False),
+        ("0.10.0", "a700486", 2, True),
+        ("0.12.0", "0.11.0", 99, False),
+        ("0.11.1", "0.11.0", 99, True),
     ],
 )
 async def test_a_downgrade_needs_a_version_that_understands_the_feature_level(

@@ -7,13 +7,13 @@ import pytest
 from kvoperator.clients.kube import CLUSTERS, EVENTS, NETWORK_POLICIES, PODS
 from kvoperator.clients.member import MemberReport
 from kvoperator.manifests.metadata import drift
-from kvoperator.manifests.network import allow_list_policy, network_policy
+from kvoperator.manifests.network import allow_list_policy
 from kvoperator.model import names
-from kvoperator.model.names import ANNOTATION_RESPECT_POLICIES
 from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.spec import parse_cluster_spec
-from kvtest.operator import advice
+from kvtest.operator import advice, released
 from kvtest.operator.apiserver import ApiServer
+from kvtest.operator.mistakes import turns
 from kvtest.operator.world import NAME, NAMESPACE, FakeMembers, World
 
 Json = dict[str, Any]
@@ -112,22 +112,6 @@ def restore(world: World, *, keeps_policy: bool) -> None:
     world.restart_operator()
 
 
-async def world_of_0_1_0() -> World:
-    """A cluster with the open policy, in a namespace that denies everything."""
-    world = World(0)
-    await run(world)
-    cluster = the_cluster(world)
-    world.kube.update(
-        CLUSTERS, cluster, lambda one: one["metadata"]["annotations"].pop(ANNOTATION_RESPECT_POLICIES)
-    )
-    (own,) = world.kube.all(NETWORK_POLICIES, NAMESPACE)
-    world.kube.remove(NETWORK_POLICIES, own)
-    world.kube.put(NETWORK_POLICIES, network_policy(NAME, NAMESPACE, cluster["metadata"]["uid"]))
-    world.kube.put(NETWORK_POLICIES, policy())
-    world.restart_operator()
-    return world
-
-
 @pytest.mark.costly
 async def test_a_new_cluster_follows_the_namespaces_policies_as_they_come_and_go() -> None:
     world = World(0)
@@ -192,45 +176,20 @@ async def test_a_list_lets_in_its_entries_and_what_the_cluster_needs(is_denied: 
     assert [one["metadata"]["uid"] for one in world.kube.all(PODS, NAMESPACE)] == pods
 
 
-@pytest.mark.parametrize("keeps_policy", [True, False])
-@pytest.mark.costly
-async def test_a_cluster_of_0_1_0_gets_a_warning_and_loses_no_traffic(keeps_policy: bool) -> None:
-    world = await world_of_0_1_0()
-    await run(world, always=OPEN)
-    (warning,) = warnings(world)
-    assert "even if NetworkPolicy deny denies it" in warning
-    assert warning.endswith(f"{ANNOTATION_RESPECT_POLICIES}=true -n {NAMESPACE} --overwrite")
-    restore(world, keeps_policy=keeps_policy)
-    await run(world, always=OPEN if keeps_policy else None)
-    assert (reach(world), reason(world)) == (OPEN, "OpenToAll")
+def without_peer_tls() -> World:
+    """Only until members have certificates do the policies matter. The pause keeps it that way."""
+    world = released.load("ef515926-created-by-0.1.0")
+    world.change_spec({"paused": True})
+    return world
 
 
-@pytest.mark.parametrize("remedy", ["annotation", "list"])
-@pytest.mark.costly
-async def test_a_cluster_of_0_1_0_stays_closed_once_the_user_has_closed_it(remedy: str) -> None:
-    world = await world_of_0_1_0()
-    if remedy == "list":
-        world.change_spec({"networkPolicy": {"allowedClients": [SHOP]}})
-        await run(world)
-        world.change_spec({"networkPolicy": {"allowedClients": None}})
-    else:
-        annotation = {ANNOTATION_RESPECT_POLICIES: "true"}
-        world.kube.update(
-            CLUSTERS, the_cluster(world), lambda one: one["metadata"]["annotations"].update(annotation)
-        )
-    await run(world)
-    assert (reach(world), reason(world)) == (CLOSED, "NamespacePolicies")
-
-
-async def test_a_policy_that_opens_the_peer_port_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    # The peers of a new cluster have certificates, so the policies would not matter.
-    monkeypatch.setattr("kvoperator.cluster.observe.has_new_defaults", lambda *_: False)
-    world = World(0)
+async def test_a_policy_that_opens_the_peer_port_is_named() -> None:
+    world = without_peer_tls()
     world.kube.put(NETWORK_POLICIES, policy("members", ingress=[{"from": [MEMBERS]}]))
-    await world.settle()
+    await turns(world, 3)
     assert world.condition("PeersProtected")["status"] == "True"
     world.kube.put(NETWORK_POLICIES, policy("shop", ingress=[{"from": [SHOP]}]))
-    await run(world)
+    await turns(world, 3)
     assert world.condition("PeersProtected")["status"] == "False"
     assert world.condition("PeersProtected")["message"].endswith("by NetworkPolicy shop")
 
@@ -292,9 +251,9 @@ def test_the_api_server_takes_a_list_and_its_policy_unchanged(api_server: ApiSer
     assert drift(wanted, live) is None
 
 
-async def test_no_policy_protects_the_peers_in_an_ambient_mesh(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvoperator.cluster.observe.has_new_defaults", lambda *_: False)
-    metadata = {"annotations": {"ambient.istio.io/redirection": "enabled"}}
-    world = World(0, replicas=1, spec={"podTemplate": {"metadata": metadata}})
-    await world.settle()
+async def test_no_policy_protects_the_peers_in_an_ambient_mesh() -> None:
+    world, mesh = without_peer_tls(), {"ambient.istio.io/redirection": "enabled"}
+    for pod in list(world.kube.all(PODS, NAMESPACE)):
+        world.kube.update(PODS, pod, lambda one: one["metadata"]["annotations"].update(mesh))
+    await turns(world, 3)
     assert world.condition("PeersProtected")["reason"] == "Open"

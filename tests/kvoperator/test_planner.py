@@ -55,6 +55,7 @@ IMAGES = Images(node="node:1", agent="operator:1")
 CLUSTER_ID = ClusterId(0xC1)
 NOW_S = 1_700_000_000.0
 LEADER_TERM = 4
+QUOTA_BYTES = 2**30 // 3
 
 
 def member_id(ordinal: int, incarnation: int = 0) -> MemberId:
@@ -62,7 +63,7 @@ def member_id(ordinal: int, incarnation: int = 0) -> MemberId:
 
 
 def make_spec(replicas: int = 3, **fields: Any) -> EffectiveSpec:
-    return settled_spec({"replicas": replicas, "storage": {"size": "1Gi"}, **fields})
+    return settled_spec({"replicas": replicas, "storage": {"size": "1Gi"}, **fields}, NAME)
 
 
 def pod(ordinal: int, spec: EffectiveSpec, **fields: Any) -> ObservedPod:
@@ -75,6 +76,9 @@ def pod(ordinal: int, spec: EffectiveSpec, **fields: Any) -> ObservedPod:
         "is_running": True,
         "spec_hash": spec_hash(spec, IMAGES, ""),
         "role": "voter",
+        "serving": "true",
+        "quota": str(QUOTA_BYTES),
+        "transport": spec.transport,
         "initial_state": "existing",
         "created_s": NOW_S - 3600,
     }
@@ -112,7 +116,7 @@ def member(ordinal: int, *, is_learner: bool = False, has_started: bool = True) 
     return MemberView(
         id=member_id(ordinal),
         name=names.pod_name(NAME, ordinal) if has_started else "",
-        peer_urls=(names.peer_url(NAME, NAMESPACE, ordinal, has_tls=False),),
+        peer_urls=(names.peer_url(NAME, NAMESPACE, ordinal, has_tls=True),),
         is_learner=is_learner,
     )
 
@@ -140,7 +144,7 @@ def children(spec: EffectiveSpec, replicas: int, voters: int) -> dict[ChildKind,
             images=IMAGES,
             replicas=replicas,
             initial_state="existing",
-            quota_bytes=None,
+            quota_bytes=QUOTA_BYTES,
             claim_size=spec.storage_size,
             storage_class=None,
         )
@@ -245,7 +249,7 @@ def test_a_settled_cluster_is_left_alone() -> None:
     planned = decide(spec, settled(spec))
     assert planned.action is None
     assert planned.status.operation is None
-    assert condition(planned, "Ready") == ("True", "OpenToAll"), "it has the NetworkPolicy of 0.1.0"
+    assert condition(planned, "Ready") == ("True", "AllGood")
     assert condition(planned, "Progressing") == ("False", "Reconciled")
     assert planned.status.leader == ("demo-0", LEADER_TERM)
 
@@ -284,7 +288,7 @@ def test_a_new_cluster_has_a_single_founder() -> None:
     assert {"name": "ETCD_FOUNDER", "value": "demo-0"} in container["env"]
     annotations = workload["spec"]["template"]["metadata"]["annotations"]
     assert annotations[names.ANNOTATION_INITIAL_STATE] == "new"
-    assert annotations[names.ANNOTATION_INITIAL_CLUSTER] == ("demo-0=http://demo-0.demo-peers.apps.svc:2380")
+    assert annotations[names.ANNOTATION_INITIAL_CLUSTER] == ("demo-0=https://demo-0.demo-peers.apps.svc:2380")
 
 
 def test_a_cluster_keeps_the_images_that_it_was_created_with() -> None:
@@ -826,7 +830,7 @@ def test_the_next_restart_waits_until_the_last_restarted_member_is_ready() -> No
 
 
 def test_a_pod_that_cannot_start_is_replaced_by_the_new_spec_even_without_a_quorum() -> None:
-    old, new = make_spec(1), make_spec(1, image={"tag": "fixed"})
+    old, new = make_spec(1), make_spec(1, version="fixed")
     observed = replace(settled(new, ordinals=(0,)), membership=None, statuses={})
     stuck = pod(0, old, is_ready=False, is_running=False, phase="Pending", cause=Reason.IMAGE_PULL_FAILED)
     action = decide(new, with_pod(observed, stuck)).action
@@ -879,7 +883,7 @@ def test_the_network_policy_is_deleted_when_it_is_switched_off() -> None:
     observed = replace(observed, children={**observed.children, ChildKind.NETWORK_POLICY: live})
     planned = decide(spec, observed)
     assert planned.action == DeleteObject(kind="NetworkPolicy", name="demo-peers", uid="np")
-    assert condition(planned, "PeersProtected") == ("False", "Open")
+    assert condition(planned, "PeersProtected") == ("True", "Certificates")
 
 
 def test_an_authority_shared_by_clients_and_peers_is_reported_unless_peers_have_a_name() -> None:

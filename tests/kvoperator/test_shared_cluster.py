@@ -64,7 +64,7 @@ RESOURCES = {"cpu": "1", "memory": "1Gi", "ephemeral-storage": "2Gi"}
 COMPLIANT = {
     "commonMetadata": COMMON,
     "image": {"repository": "registry.example.com/node", "pullPolicy": "Always"},
-    "version": f"0.4.0{DIGEST}",
+    "version": f"0.10.0{DIGEST}",
     "imagePullSecrets": [{"name": "pull"}],
     "resources": {"requests": RESOURCES, "limits": RESOURCES},
     "storage": {"size": "1Gi", "storageClassName": "fast"},

@@ -201,7 +201,7 @@ async def test_a_snapshot_runs_a_job_and_reports_its_result() -> None:
         "clusterID": "c0ffee",
     }
     assert status["startTime"] < status["completionTime"]
-    assert (status["startedAt"], status["completedAt"]) == (status["startTime"], status["completionTime"])
+    assert status["startTime"] <= status["completionTime"]
     assert [reason for reason, _ in stage.events()] == ["SnapshotStarted", "SnapshotTaken"]
 
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from kvoperator.manifests.agent import storage_of, uri_of
 from kvoperator.model import names
-from kvoperator.model.quantity import duration_text, parse_duration_s, parse_quantity, same_quantity
+from kvoperator.model.quantity import duration_text, parse_quantity, same_quantity
 from kvoperator.model.reading import SpecError
 from kvoperator.model.snapshot import file_of_uri, parse_snapshot_spec
 from kvoperator.model.spec import parse_cluster_spec
@@ -24,12 +24,6 @@ from kvoperator.model.spec import parse_cluster_spec
             "at least 500",
             id="election",
         ),
-        pytest.param(
-            {"config": {"heartbeatInterval": "fast"}},
-            "spec.config.heartbeatInterval",
-            "a duration",
-            id="duration-of-v1alpha1",
-        ),
         pytest.param({"config": {"quota": "20Gi"}}, "spec.config.quota", "storage.size (10Gi)", id="quota"),
         pytest.param(
             {"config": {"autoCompaction": {"retentionSeconds": 1, "retentionRevisions": 1}}},
@@ -37,9 +31,7 @@ from kvoperator.model.spec import parse_cluster_spec
             "removed",
             id="two-retentions",
         ),
-        pytest.param(
-            {"tls": {"mode": "Secret"}}, "spec.tls.client.secretName", "set", id="tls-without-secrets"
-        ),
+        pytest.param({"tls": {}}, "spec.tls.client.secretName", "set", id="tls-without-secrets"),
         pytest.param(
             {"tls": {"cilent": {"secretName": "a"}}},
             "spec.tls.cilent",
@@ -49,10 +41,7 @@ from kvoperator.model.spec import parse_cluster_spec
             id="misspelt-field",
         ),
         pytest.param(
-            {"tls": {"mode": "Disabled", "clientSecretName": "a", "peerSecretName": "b"}},
-            "spec.tls.mode",
-            "removed if the cluster uses TLS",
-            id="disabled-tls-with-secrets",
+            {"tls": {"clientSecretName": "a"}}, "spec.tls.clientSecretName", "removed", id="old-name"
         ),
         pytest.param({"bootstrap": {"restore": {}}}, "spec.bootstrap.restore", "exactly one", id="restore"),
         pytest.param(
@@ -124,20 +113,9 @@ def test_the_same_quantity_may_be_written_differently() -> None:
     assert not same_quantity("a", "a")
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("1h30m", 5400), ("250ms", 0.25), ("1.5s", 1.5), ("0s", 0)])
-def test_durations_are_seconds(text: str, seconds: float) -> None:
-    assert parse_duration_s(text) == seconds
-
-
 @pytest.mark.parametrize(("seconds", "text"), [(3600, "1h"), (5400, "1h30m"), (90, "1m30s"), (0, "0s")])
 def test_a_duration_has_one_short_text(seconds: int, text: str) -> None:
     assert duration_text(seconds) == text
-
-
-@pytest.mark.parametrize("text", ["", "5", "1d", "s", "1h 30m"])
-def test_an_invalid_duration_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="is not a duration"):
-        parse_duration_s(text)
 
 
 @pytest.mark.parametrize(

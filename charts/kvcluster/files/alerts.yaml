@@ -25,7 +25,7 @@ groups:
           summary: A cluster has no leader.
           description: "No member of {{ $labels.namespace }}/{{ $labels.kvcluster }} knows a leader, so writes fail."
       # By member, because its clients wait for their timeouts, and so make only a small share of all calls.
-      # While all members can serve, the cause is elsewhere, such as a short deadline. Members up to 0.6.0 lack that metric.
+      # While all members can serve, the cause is elsewhere, such as a short deadline.
       - alert: KVClusterClientsFailing
         expr: |-
           sum by (namespace, kvcluster, pod) (rate(grpc_server_handled_total{job="kvnode", grpc_type="unary", grpc_service=~"etcdserverpb.(KV|Lease)", grpc_code=~"Unavailable|DeadlineExceeded"}[2m]))

@@ -7,30 +7,29 @@ data:
       "BackupOverdue", "BackupPodFailed", "BackupUnreachable", "CertManagerMissing", "CertificateExpired",
       "CertificateExpiring", "CertificateInvalid", "CertificateMissing", "CertificateNotYetValid", "ClusterIDMismatch",
       "ClusterMissing", "CommandSkipped", "ContainerFailed", "Copy", "CrashLoop", "DataLost", "DeadlineExceeded",
-      "FollowInterrupted", "FollowLagging", "FollowRemoved", "FollowUnsupported", "FollowerFailed", "ForeignMember",
-      "ForeignVolume", "ImagePullFailed", "InitFailed", "IssuerMissing", "IssuerNotAllowed", "IssuingFailed", "KeyMismatch",
-      "Lost", "MembersUnhealthy", "MemoryAboveRequest", "MemoryFull", "MemoryLow", "MemoryTooSmall", "NameTaken",
-      "NewerArchive", "NoConsent", "NodeLost", "NotAllowed", "NotChecked", "NotEmpty", "NotGranted", "NotPromoted",
-      "OpenToAll", "OtherHistory", "OutOfMemory", "OutOfSpace", "OwnAuthority", "PasswordDriftCorrected", "PasswordDrifted",
-      "PasswordInvalid", "PredecessorArchive", "PrefixFull", "PromoteTooEarly", "ProofFailed", "QuorumLost", "QuotaExceeded",
-      "QuotaNotInSpec", "QuotaNotSet", "ReadersNameTaken", "ReadersNotInCertificate", "ReadersRefused", "ReadersUnhealthy",
-      "ReadersUnsupported", "Refused", "ResizeFailed", "RestoreFailed", "RetainedVolume", "RootSecretInvalid",
-      "SecretMissing", "SecretNameTaken", "SecretTaken", "ServiceClosed", "ServiceNameMissing", "SharedAuthority",
-      "SharedNode", "SnapshotMissing", "SpecInvalid", "StorageClassMissing", "Superseded", "SwitchInterrupted",
-      "SwitchRefused", "Switched", "Unexplained", "Unreachable", "UpgradeRefused", "UpgradeRolledBack", "UsernameTaken",
-      "UsersNotChecked", "UsersWithoutKVUser", "VolumesMissing", "WrongAuthority", "WrongCertificateName",
-      "WrongCertificateUsage", "WrongUnit"
+      "FollowInterrupted", "FollowLagging", "FollowRemoved", "FollowerFailed", "ForeignMember", "ForeignVolume",
+      "ImagePullFailed", "InitFailed", "IssuerMissing", "IssuerNotAllowed", "IssuingFailed", "KeyMismatch", "Lost",
+      "MembersUnhealthy", "MemoryAboveRequest", "MemoryFull", "MemoryLow", "MemoryTooSmall", "NameTaken", "NewerArchive",
+      "NoConsent", "NodeLost", "NotAllowed", "NotChecked", "NotEmpty", "NotGranted", "NotPromoted", "OtherHistory",
+      "OutOfMemory", "OutOfSpace", "OwnAuthority", "PasswordDriftCorrected", "PasswordDrifted", "PasswordInvalid",
+      "PredecessorArchive", "PrefixFull", "PromoteTooEarly", "ProofFailed", "QuorumLost", "QuotaExceeded", "QuotaNotInSpec",
+      "QuotaNotSet", "ReadersNameTaken", "ReadersNotInCertificate", "ReadersRefused", "ReadersUnhealthy", "Refused",
+      "ResizeFailed", "RestoreFailed", "RetainedVolume", "RootSecretInvalid", "SecretMissing", "SecretNameTaken",
+      "SecretTaken", "ServiceClosed", "ServiceNameMissing", "SharedAuthority", "SharedNode", "SnapshotMissing", "SpecInvalid",
+      "StorageClassMissing", "Superseded", "SwitchInterrupted", "SwitchRefused", "Switched", "Unexplained", "Unreachable",
+      "UpgradeRefused", "UpgradeRolledBack", "UsernameTaken", "UsersNotChecked", "UsersWithoutKVUser", "VersionTooOld",
+      "VolumesMissing", "WrongAuthority", "WrongCertificateName", "WrongCertificateUsage", "WrongUnit"
     }
     local harmless = {
       "AllGood", "AllHealthy", "AllowList", "BackedUp", "BackupPending", "Bootstrapping", "Bound", "Certificates",
       "ClusterNotReady", "Detaching", "Enabled", "Filling", "Following", "Hibernated", "Hibernating", "Issued", "Issuing",
       "MountFailed", "MovePending", "NamespacePolicies", "NetworkPolicy", "NoPolicies", "NotRequested", "Open",
       "OtherStorageClass", "Paused", "Pending", "PlacementUnknown", "PodsNotReady", "Promoted", "ProvisioningFailed",
-      "QuorumHealthy", "QuotaPending", "QuotasSet", "ReadersAwaitRollbackWindow", "ReadersChanging", "ReadersServing",
-      "ReadersWaiting", "Reconciled", "Reconciling", "Recovering", "Repairing", "ReplacingAuthority", "Requested", "Resizing",
-      "Restoring", "RollingOut", "RotatingPassword", "ScalingIn", "ScalingOut", "SharedZone", "SingleNode", "SingleZone",
-      "Spread", "Suspended", "Switching", "Terminating", "TooFewVoters", "Unreadable", "Unschedulable", "Upgrading",
-      "UsersMatch", "Valid", "VolumePending", "Waking"
+      "QuorumHealthy", "QuotaPending", "QuotasSet", "ReadersChanging", "ReadersServing", "ReadersWaiting", "Reconciled",
+      "Reconciling", "Recovering", "Repairing", "ReplacingAuthority", "Requested", "Resizing", "Restoring", "RollingOut",
+      "RotatingPassword", "ScalingIn", "ScalingOut", "SharedZone", "SingleNode", "SingleZone", "Spread", "Suspended",
+      "Switching", "Terminating", "TooFewVoters", "Unreadable", "Unschedulable", "Upgrading", "UsersMatch", "Valid",
+      "VolumePending", "Waking"
     }
     local function has(words, word)
       for _, one in ipairs(words) do

@@ -56,12 +56,10 @@ spec:
               value: {{ .Values.logLevel }}
             - name: KVOPERATOR_LOG_FORMAT
               value: {{ .Values.logFormat }}
-            {{- with .Values.consent }}
             - name: KVOPERATOR_CONSENT
-              value: {{ .mode | default "Auto" }}
+              value: {{ eq .Values.consent.mode "Warn" | ternary "Warn" "Enforce" }}
             - name: KVOPERATOR_ALLOWED_ISSUERS
-              value: {{ join "," .issuers | quote }}
-            {{- end }}
+              value: {{ join "," .Values.consent.issuers | quote }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -1,4 +1,4 @@
-{{- $monitoring := include "kvcluster.monitoring" . | fromYaml }}
+{{- $monitoring := .Values.monitoring }}
 {{- $alone := .Values.metrics.podMonitor }}
 {{- if or $monitoring.enabled $alone.enabled }}
 {{- /* The lookup is empty in `helm template`, which can't know what the cluster has. */}}

@@ -1,4 +1,4 @@
-{{- $monitoring := include "kvcluster.monitoring" . | fromYaml }}
+{{- $monitoring := .Values.monitoring }}
 {{- $alerts := $monitoring.alerts }}
 {{- if and $monitoring.enabled $alerts.enabled }}
 {{- $job := include "kvcluster.job" . }}

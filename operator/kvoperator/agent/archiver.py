@@ -52,8 +52,8 @@ class ArchiverService:
     """Backs up one cluster into the folder ``target``.
 
     If the cluster's history no longer continues the archive, as after a rollback, a new generation of
-    backups begins within that folder. Version 0.2.0 used the folders ``target-2``, ``target-3`` and so on
-    instead. If they exist, backups continue in the last one.
+    backups begins within that folder. Archives of 0.2.0 go on in the folders ``target-2``, ``target-3`` and
+    so on instead. If they exist, backups continue in the last one.
     """
 
     def __init__(

@@ -19,7 +19,6 @@ from typing import Final
 
 from kvclient import KvClientError
 from kvclient._services.follow import control
-from kvclient._services.follow.errors import FollowError
 from kvclient.aio import Client
 from kvnode.pb.follow_pb2 import FollowState
 from kvtools.changes.threads import in_thread
@@ -103,9 +102,6 @@ async def record_takeover(client: Client, marks: TakeoverMarks) -> None:
                 if state.phase == FollowState.SWITCHED:
                     await in_thread(partial(marks.add, state.source_id))
                 pause_s = _POLL_S if is_standby else _IDLE_S
-            # Members of version 0.1.0 don't support standbys.
-            except FollowError:
-                pause_s = _IDLE_S
             except StoreError as error:
                 logger.warning("can't record for autoRestore whether the cluster is promoted: %s", error)
                 pause_s = _IDLE_S

@@ -56,10 +56,7 @@ class _Following:
         self._client = client
 
     async def report(self) -> FollowReport:
-        try:
-            status = await control.status(self._client)
-        except FollowError:
-            return FollowReport(stage=Stage.UNSUPPORTED)
+        status = await control.status(self._client)
         state = status.state
         return FollowReport(
             stage=Stage[FollowState.Phase.Name(state.phase)],

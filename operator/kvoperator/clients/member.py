@@ -40,8 +40,9 @@ from kvoperator.clients.ailments import ailment_of, lost_by, until_read_fails, w
 from kvoperator.clients.following import FollowingApi, following_of
 from kvoperator.clients.member_logins import MemberLogins
 from kvoperator.clients.tls import client_config, client_context
-from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError, MemberTooOldError
+from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError
 from kvoperator.model.observed import Ailment, ClusterId, MemberId, Membership, MemberStatus, MemberView
+from kvoperator.model.upgrade import Release
 
 __all__ = ["MemberApi", "MemberClient", "MemberReport"]
 
@@ -178,8 +179,8 @@ class MemberApi(Protocol):
         """Tell a member that others serve. Raises MemberError."""
         ...
 
-    async def feature_level(self, endpoint: str) -> int | None:
-        """The cluster's feature level; None without an answer."""
+    async def release(self, endpoint: str) -> Release | None:
+        """The member's version and the cluster's feature level; None without an answer."""
         ...
 
     def accounts(
@@ -195,7 +196,7 @@ class MemberApi(Protocol):
         ...
 
     async def add_reader(self, endpoints: Sequence[str], peer_url: str) -> MemberId:
-        """Raises MemberTooOldError if the version doesn't support readers, and other MemberErrors."""
+        """Raises MemberError."""
         ...
 
     async def promote(self, endpoints: Sequence[str], member_id: MemberId) -> None:
@@ -387,14 +388,16 @@ class MemberClient:
         connector = aiohttp.TCPConnector(ssl=context or True, resolver=self._addresses)
         return aiohttp.ClientSession(connector=connector, timeout=timeout)
 
-    async def feature_level(self, endpoint: str) -> int | None:
+    async def release(self, endpoint: str) -> Release | None:
         session = self._http()
         try:
             async with session, session.get(f"{endpoint}/metrics", raise_for_status=True) as response:
-                match = re.search(r"^kvnode_cluster_feature_level (\d+)", await response.text(), re.MULTILINE)
+                metrics = await response.text()
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
-        return int(match[1]) if match else 0  # version 0.1.0 has no levels
+        version = re.search(r'^kvnode_version\{version="([\w.+-]{1,64})"', metrics, re.MULTILINE)
+        level = re.search(r"^kvnode_cluster_feature_level (\d{1,9})", metrics, re.MULTILINE)
+        return Release(version[1], int(level[1]) if level else 0) if version else None
 
     async def _status_over_http(self, endpoint: str) -> tuple[int, MemberStatus | None]:
         """Ask a member that doesn't serve gRPC yet. Return the HTTP code (0 without an answer) and its
@@ -460,8 +463,6 @@ class MemberClient:
             except ConnectionFailedError as error:
                 raise MemberError(str(error)) from error
             except KvClientError as error:
-                if error.code == StatusCode.UNIMPLEMENTED:
-                    raise MemberTooOldError(str(error)) from error
                 refused = isinstance(error, UnhealthyClusterError) or error.code in (
                     StatusCode.FAILED_PRECONDITION,
                     StatusCode.INVALID_ARGUMENT,

@@ -55,6 +55,9 @@ class PassHistory:
     """When the operator began to delete the cluster's objects."""
     annotated: tuple[object, float] = (None, -inf)
     """The annotations that the operator last patched on the KVCluster, and when."""
+    meets_floor: bool = False
+    """The members have answered that they are new enough."""
+    is_migrated: bool = False
     checked_consent: ConsentPolicy | None = None
     """The policy of allowed issuers that the cluster's Certificates were last compared with."""
 

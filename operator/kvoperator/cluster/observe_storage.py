@@ -27,8 +27,7 @@ async def with_storage_room(kube: KubeReader, observed: Observed) -> Observed:
     """Ask the API server, but only during an edit."""
     quotas: list[Manifest] = []
     if "edit" in observed.status.sections.get("storage", {}):
-        with contextlib.suppress(KubeRefusedError):  # the roles of 0.6.0 lack this right
-            quotas = await kube.list(RESOURCE_QUOTAS, observed.namespace)
+        quotas = await kube.list(RESOURCE_QUOTAS, observed.namespace)
     limits = {
         (quota["metadata"]["name"], resource): int(parse_quantity(limit))
         for quota in quotas

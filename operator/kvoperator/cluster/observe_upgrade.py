@@ -34,5 +34,6 @@ async def with_upgrade_facts(
         members = await connect(observed.namespace, spec)
         ordinal = max(observed.statuses, key=lambda n: observed.statuses[n].applied_index)
         url = client_url(observed.name, observed.namespace, ordinal, has_tls=spec.has_tls)
-        facts = UpgradeFacts(feature_level=await members.feature_level(url))
+        if release := await members.release(url):
+            facts = UpgradeFacts(feature_level=release.feature_level)
     return replace(observed, upgrade_facts=facts)

@@ -27,12 +27,14 @@ from kvoperator.cluster.execute import (
     is_refusal,
     key_of,
 )
+from kvoperator.cluster.floor import why_below_floor
 from kvoperator.cluster.inspection.read import inspect_certificates
 from kvoperator.cluster.lanes.issuer.withdrawal import end_renewals
 from kvoperator.cluster.lanes.table import USERS_LANE, Lane, all_lanes
 from kvoperator.cluster.lookout import start_lookout
 from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata
+from kvoperator.cluster.migration import migrate_cluster
 from kvoperator.cluster.observe import observe, observe_access, observe_objects
 from kvoperator.cluster.observe_storage import with_storage_room, with_trial
 from kvoperator.cluster.plan.answers import ignored_requests
@@ -53,6 +55,7 @@ from kvoperator.errors import (
 from kvoperator.model.actions import BriefAction
 from kvoperator.model.observed import Observed
 from kvoperator.model.reading import SpecError
+from kvoperator.model.reasons import Reason
 from kvoperator.model.risk import unchecked
 from kvoperator.model.spec import parse_cluster_spec, with_access_fields
 from kvoperator.model.standbys import takeovers_among
@@ -102,8 +105,6 @@ class ClusterReconciler:
                 history = self._histories[namespace, name] = PassHistory(
                     uid, WarningReader(tools.cache, tools.clock)
                 )
-            if history.checked_consent != tools.consent and await end_renewals(tools, cluster):
-                history.checked_consent = tools.consent
             if is_deleted(cluster):
                 return await continue_deletion(tools, cluster, history)
             return await _Pass(tools, self._lanes, cluster, history).run()
@@ -122,10 +123,14 @@ class _Pass:
 
     async def run(self) -> float:
         try:
+            if (delay_s := await self._take_over()) is not None:
+                return delay_s
             observed, context = await self._observe(self._cluster, self._tools.cache)
         except SpecError as error:
             self._tools.sight.forget(self._namespace, self._name)
-            delay_s = min(await self._run_users_lane(), await self._report_invalid(str(error)))
+            delay_s = min(
+                await self._run_users_lane(), await self._report_invalid(Reason.SPEC_INVALID, str(error))
+            )
             await self._end_drains()
             return delay_s
         except KubeError as error:
@@ -171,6 +176,16 @@ class _Pass:
             except Exception as error:
                 delays_s.append(await self._handle_lane_error(name, error))
         return min(delays_s)
+
+    async def _take_over(self) -> float | None:
+        """Check what another operator may have left. Return a delay if the pass must end here."""
+        tools, history = self._tools, self._history
+        if problem := await why_below_floor(tools, self._cluster, history):
+            await self._executor(SERIAL).warn_once(Reason.VERSION_TOO_OLD, problem)
+            return await self._report_invalid(Reason.VERSION_TOO_OLD, problem)
+        if history.checked_consent != tools.consent and await end_renewals(tools, self._cluster):
+            history.checked_consent = tools.consent
+        return RETRY_CONFLICT_S if await migrate_cluster(tools, self._cluster, history) else None
 
     # -- planning ----------------------------------------------------------------
 
@@ -267,14 +282,16 @@ class _Pass:
                 del refusals[lane]
         return next((refusals[lane].message for lane in (SERIAL, *self._lanes) if lane in refusals), "")
 
-    async def _report_invalid(self, message: str) -> float:
-        """Report an invalid spec in the conditions."""
+    async def _report_invalid(self, reason: Reason, message: str) -> float:
+        """Report in the conditions why the operator doesn't manage the cluster."""
         tools = self._tools
         now_s = self._tools.clock()
         observed = await observe_objects(tools.cache, self._cluster, tools.default_images, now_s)
         tools.cache.forget_secrets(self._namespace)
         self._history.refusals.clear()
-        is_written = await self._report(report_invalid(observed, message, now_s), None, is_brief=False)
+        is_written = await self._report(
+            report_invalid(observed, reason, message, now_s), None, is_brief=False
+        )
         return _RETRY_INVALID_S if is_written else RETRY_CONFLICT_S
 
     async def _report(self, status: ClusterStatus, desired_replicas: int | None, *, is_brief: bool) -> bool:

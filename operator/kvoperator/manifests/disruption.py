@@ -21,14 +21,12 @@ def disruption_budget(
     uid: str,
     *,
     voters: int,
-    can_drain: bool = False,
     sick: Sequence[str] = (),
 ) -> Manifest:
     """A budget that keeps a quorum of ``voters`` running.
 
-    ``can_drain`` means that all pods have the serving label, which the operator changes shortly before it
-    removes a member. The budget then selects on that label, so a voter that is about to be removed doesn't
-    count as available.
+    It selects on the serving label, which the operator changes shortly before it removes a member. So a voter
+    that is about to be removed doesn't count as available.
 
     The selector also excludes the ``sick`` pods by name. Kubernetes 1.34 doesn't count again when a pod
     loses a label, so it would allow an eviction for up to 30 s more. It does when the budget changes.
@@ -45,9 +43,9 @@ def disruption_budget(
                     "matchLabels": {
                         **names.selector_labels(cluster),
                         names.LABEL_ROLE: Role.VOTER.value,
-                        **({names.LABEL_SERVING: SERVING} if can_drain else {}),
+                        names.LABEL_SERVING: SERVING,
                     },
-                    **({"matchExpressions": [excluded]} if can_drain and sick else {}),
+                    **({"matchExpressions": [excluded]} if sick else {}),
                 },
                 # A pod that isn't ready adds nothing to the quorum, and may be the reason for the drain.
                 "unhealthyPodEvictionPolicy": "AlwaysAllow",

@@ -154,7 +154,6 @@ class Follower:
             env += secret_env(secret, {"KVCTL_FROM_USER": "username", "KVCTL_FROM_PASSWORD": "password"})
         elif self.spec.auth_secret is not None:
             env += secret_env(self.spec.auth_secret, {"KVCTL_USER": "username", "KVCTL_PASSWORD": "password"})
-        # Use an environment variable, because older images would reject an unknown flag.
         if self.follow.replace_copy_at is not None:
             env.append({"name": "KVCTL_REPLACE_COPY_AT", "value": str(self.follow.replace_copy_at)})
         return env

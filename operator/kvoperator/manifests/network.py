@@ -8,11 +8,10 @@ from typing import Final
 
 from kvoperator.manifests.metadata import Manifest, owned, with_applied_hash
 from kvoperator.model import names
-from kvoperator.model.names import ANNOTATION_RESPECT_POLICIES
 from kvoperator.model.network import AllowList
 from kvoperator.model.readers import all_members_selector
 
-__all__ = ["allow_list_policy", "marked", "mesh_rules", "network_policy", "operator_pods"]
+__all__ = ["allow_list_policy", "mesh_rules", "network_policy", "operator_pods"]
 
 _TUNNEL_PORTS: Final = (15008, 4143)
 """Istio's ambient mode and Linkerd carry connections to all ports of a pod through one of these."""
@@ -68,12 +67,6 @@ def allow_list_policy(
     return _policy(cluster, namespace, uid, has_readers, rules)
 
 
-def marked(policy: Manifest) -> Manifest:
-    """Add the annotation that distinguishes the policy from one that version 0.1.0 created."""
-    metadata = {**policy["metadata"], "annotations": {ANNOTATION_RESPECT_POLICIES: "true"}}
-    return with_applied_hash({**policy, "metadata": metadata})
-
-
 def operator_pods(namespace: str) -> Manifest:
     where = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}}
     return where | _pods({"app.kubernetes.io/name": "kvoperator"})
@@ -96,7 +89,9 @@ def _policy(cluster: str, namespace: str, uid: str, has_readers: bool, rules: li
         {
             "apiVersion": "networking.k8s.io/v1",
             "kind": "NetworkPolicy",
-            "metadata": owned(cluster, namespace, uid, name=names.headless_name(cluster)),
+            "metadata": owned(
+                cluster, namespace, uid, name=names.headless_name(cluster), annotations=names.POLICIES_MARK
+            ),
             "spec": {
                 **_members(cluster, has_readers),
                 "policyTypes": ["Ingress"],

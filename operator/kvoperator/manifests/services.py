@@ -38,7 +38,6 @@ def client_service(
     spec: ClusterSpec | None = None,
     *,
     has_readers: bool = False,
-    can_drain: bool = False,
     is_closed: bool = False,
 ) -> Manifest:
     """Selects the voters and the readers. Kubernetes keeps a node port that it has chosen.
@@ -46,13 +45,11 @@ def client_service(
     With readers, the selector also matches learners. Those get no traffic, because they are never ready. With
     ``is_closed``, the Service selects no pod.
 
-    ``can_drain`` means that all pods have the serving label. The Service then selects on it, so that the
-    operator can take a pod out of the Service by changing that label.
+    It also selects on the serving label, which the operator changes to take a pod out of the Service.
     """
     voters = {**names.selector_labels(cluster), names.LABEL_ROLE: Role.VOTER.value}
     selector = all_members_selector(cluster) if has_readers else voters
-    if can_drain or is_closed:
-        selector[LABEL_SERVING] = CLOSED if is_closed else SERVING
+    selector[LABEL_SERVING] = CLOSED if is_closed else SERVING
     spec = spec or ClusterSpec()
     exposure: Manifest = {"type": spec.service.type}
     if spec.service.source_ranges:
@@ -71,8 +68,7 @@ def _client_port(spec: ClusterSpec) -> Manifest:
 
     This keeps a service mesh from retrying a write that failed with Unavailable but may have been applied.
     """
-    protocol = "tcp" if spec.service.app_protocol is None else spec.service.app_protocol
-    return _port("client", names.CLIENT_PORT) | ({"appProtocol": protocol} if protocol else {})
+    return _port("client", names.CLIENT_PORT) | {"appProtocol": spec.service.app_protocol}
 
 
 def _port(name: str, port: int) -> Manifest:

@@ -71,8 +71,6 @@ ANNOTATION_BACKUP_NOW: Final = f"{GROUP}/backup-now"
 # Lasting settings that you make
 ANNOTATION_IGNORED_STANDBYS: Final = f"{GROUP}/ignored-standbys"
 """On a source: NAMESPACE/NAME of promoted standbys that don't replace it, separated by commas."""
-ANNOTATION_RESPECT_POLICIES: Final = f"{GROUP}/respect-policies"
-"""On a KVCluster: drop the open NetworkPolicy of 0.1.0. The operator sets this on every newer cluster."""
 ANNOTATION_BACKUP_OUTLIVES: Final = f"{GROUP}/backup-outlives-namespace"
 """On a KVCluster: `true` says that the volume with its backups outlives the namespace."""
 ALLOW_SNAPSHOTS: Final = f"{GROUP}/allow-snapshots"
@@ -91,8 +89,6 @@ ANNOTATION_IDENTITY: Final = f"{GROUP}/identity"
 """Its namespace and cluster ID, once the cluster is bootstrapped."""
 ANNOTATION_DEFAULT_IMAGE: Final = f"{GROUP}/default-image"
 """The operator's default image when the cluster was created."""
-ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
-"""The version whose defaults apply. Pods and PVCs have it too."""
 ANNOTATION_ANSWERED: Final = f"{GROUP}/answered"
 """The requests that it has answered, so that each acts once. PVCs have it too."""
 
@@ -169,12 +165,19 @@ ANNOTATION_REPLACED_EARLY: Final = f"{GROUP}/replaced-early"
 """On a CA's Secret: it is being replaced before it is due."""
 ANNOTATION_AUTHORITIES_CHANGED: Final = f"{GROUP}/authorities-changed"
 """On a managed Secret: when its CAs last changed."""
-HAD_CONSENT: Final = f"{GROUP}/had-consent"
-"""On a Certificate: its issuer was allowed. Those of 0.2.0 lack this, and are renewed without consent."""
 ANNOTATION_HANDOVERS: Final = f"{GROUP}/handovers"
 """On the operator's Lease: how often in a row its holders gave it up because they reached no cluster."""
+
+# What the operator keeps so that it can be rolled back
+ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
+"""On a KVCluster, its pods and PVCs. Without it, the previous release turns TLS between members off."""
+ANNOTATION_RESPECT_POLICIES: Final = f"{GROUP}/respect-policies"
+"""On a KVCluster and its NetworkPolicy. Without it, the previous release lets every client in."""
 ANNOTATION_INSTALLED_VERSION: Final = f"{GROUP}/installed-version"
-"""On the operator's Lease, which outlives upgrades: the version first installed, if 0.3.0 or later."""
+"""On the operator's Lease. Without it, the previous release doesn't enforce consent."""
+
+DEFAULTS_MARK: Final = {ANNOTATION_DEFAULTS: "0.2.0"}
+POLICIES_MARK: Final = {ANNOTATION_RESPECT_POLICIES: "true"}
 
 
 def is_name(text: str) -> bool:

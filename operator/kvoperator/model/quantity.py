@@ -1,10 +1,10 @@
-"""Kubernetes quantities and Go durations, as numbers."""
+"""Kubernetes quantities as numbers, and sizes and durations as text."""
 
 import re
 from decimal import Decimal
 from typing import Final
 
-__all__ = ["duration_text", "parse_duration_s", "parse_quantity", "quantity_text", "same_quantity"]
+__all__ = ["duration_text", "parse_quantity", "quantity_text", "same_quantity"]
 
 _SUFFIXES: Final = {
     "": Decimal(1),
@@ -26,8 +26,6 @@ _SUFFIXES: Final = {
 }
 #: A longer exponent could overflow `Decimal`, or take minutes to become an integer.
 _QUANTITY: Final = re.compile(r"([+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,3})?)([a-zA-Z]*)")
-_DURATION_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|s|m|h)")
-_UNIT_S: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
 
 
 def parse_quantity(text: str | int | float) -> Decimal:
@@ -61,24 +59,6 @@ def same_quantity(left: object, right: object) -> bool:
         return parse_quantity(left) == parse_quantity(right)
     except ValueError:
         return False
-
-
-def parse_duration_s(text: str) -> float:
-    """The number of seconds in a duration such as ``1h30m`` or ``250ms``.
-
-    Raises:
-        ValueError: the text is not a duration.
-    """
-    total_s, position = 0.0, 0
-    while position < len(text):
-        match = _DURATION_PART.match(text, position)
-        if match is None:
-            raise ValueError(f"{text!r} is not a duration")
-        total_s += float(match[1]) * _UNIT_S[match[2]]
-        position = match.end()
-    if not text:
-        raise ValueError("'' is not a duration")
-    return total_s
 
 
 def duration_text(seconds: int) -> str:

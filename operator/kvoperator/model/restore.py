@@ -43,7 +43,7 @@ INIT_CONTAINERS: Final = (RESTORE_CONTAINER, HOLD_CONTAINER, SWAP_CONTAINER, DIS
 BEGINS_EMPTY: Final = "beginsEmpty"
 """In the agent's answer: `autoRestore` has found no archive."""
 ACCESS: Final = "KVOPERATOR_ACCESS"
-"""The environment variable that holds the `Access`. An older agent would reject an unknown flag."""
+"""The environment variable that holds the `Access`."""
 
 
 class Access(StrEnum):

@@ -10,6 +10,7 @@ from kvoperator.model.reading import Reader, SpecError
 
 __all__ = ["ServiceSpec", "read_service"]
 
+_APP_PROTOCOL: Final = "tcp"
 _PASSTHROUGH_FIELDS: Final = (
     "externalTrafficPolicy",
     "internalTrafficPolicy",
@@ -24,8 +25,7 @@ class ServiceSpec:
     type: str = "ClusterIP"
     annotations: Mapping[str, str] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
-    app_protocol: str | None = None
-    """None means the default. An empty string sets no appProtocol, as in clusters from before 0.5.0."""
+    app_protocol: str = _APP_PROTOCOL
     node_port: int | None = None
     copied: Mapping[str, str | bool] = field(default_factory=dict)
     """Fields that go into the Service's spec as they are."""
@@ -44,7 +44,7 @@ def read_service(reader: Reader) -> ServiceSpec:
         type=reader.choice("type", ("ClusterIP", "NodePort", "LoadBalancer"), "ClusterIP"),
         annotations=reader.text_map("annotations"),
         labels=reader.text_map("labels"),
-        app_protocol=reader.text("appProtocol"),
+        app_protocol=reader.text("appProtocol") or _APP_PROTOCOL,
         node_port=reader.optional_integer("nodePort"),
         copied=copied,
         extra_names=tuple(map(str, reader.values("extraNames"))),

@@ -209,7 +209,6 @@ def _operation_to_json(operation: Operation, target: str) -> dict[str, object]:
         "target": target,
         "step": operation.step.value,
         "startTime": to_timestamp(operation.started_s),
-        "startedAt": to_timestamp(operation.started_s),  # for programs written for v1alpha1
         "deadline": to_timestamp(operation.deadline_s),
     }
     if operation.member_id is not None:
@@ -268,8 +267,7 @@ def _parse_operation(cluster: str, reader: Reader) -> Operation | None:
         type=operation_type,
         ordinal=ordinal,
         step=step,
-        # Version 0.1.0 wrote startedAt.
-        started_s=from_timestamp(reader.text("startTime") or reader.text("startedAt")),
+        started_s=from_timestamp(reader.text("startTime")),
         deadline_s=from_timestamp(reader.text("deadline")),
         member_id=parse_id(reader.text("memberID")),
         discard_claim_uid=reader.text("discardClaimUID"),

@@ -39,7 +39,7 @@ class StorageEdit:
     former_bytes: int | None = None
     """If the size was edited: the largest size that the spec had before the latest edit."""
     settled_bytes: int | None = None
-    """The spec's size when the volumes last matched the spec. Version 0.5.0 didn't record it."""
+    """The spec's size when the volumes last matched the spec."""
     tried_bytes: int | None = None
     """The size with which a trial Job has passed."""
     storage_class: str | None = None
@@ -73,7 +73,7 @@ class StorageRecord:
             size=section.get("size", "0"),
             storage_class=storage_class,
             outgrown_bytes=tuple(int(parse_quantity(size)) for size in section.get("outgrownSizes", ())),
-            edit=_parse_edit(section["edit"], storage_class) if "edit" in section else None,
+            edit=_parse_edit(section["edit"]) if "edit" in section else None,
         )
 
     def to_json(self) -> StorageStatus:
@@ -95,7 +95,7 @@ class StorageRecord:
         return section
 
 
-def _parse_edit(fields: Mapping[str, str], seen_class: str | None) -> StorageEdit:
+def _parse_edit(fields: Mapping[str, str]) -> StorageEdit:
     def size(name: str) -> int | None:
         return int(parse_quantity(fields[name])) if name in fields else None
 
@@ -103,8 +103,7 @@ def _parse_edit(fields: Mapping[str, str], seen_class: str | None) -> StorageEdi
         former_bytes=size("formerSize"),
         settled_bytes=size("settledSize"),
         tried_bytes=size("triedSize"),
-        # Version 0.5.0 recorded no method, and treated every edit as a change of the storage class.
-        storage_class=fields.get("storageClassName") if "method" in fields else seen_class,
+        storage_class=fields.get("storageClassName"),
         workload_uid=fields.get("statefulSetUID", ""),
         method=next((method for method in Method if method == fields.get("method")), Method.SPARE),
     )

@@ -4,15 +4,18 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvoperator.model.reading import Reader, SpecError
 
 __all__ = [
+    "FLOOR",
+    "Release",
     "Upgrade",
     "UpgradeFacts",
     "UpgradePhase",
     "UpgradeSpec",
+    "is_below_floor",
     "may_be_downgrade",
     "parse_upgrade",
     "read_upgrade_spec",
@@ -20,8 +23,13 @@ __all__ = [
 ]
 
 
-_FIRST_VERSIONS: Final = {0: (0, 0), 1: (0, 2), 2: (0, 3)}
-"""For each feature level, the first (major, minor) version that can read the data of such a cluster."""
+class Release(NamedTuple):
+    version: str
+    feature_level: int
+
+
+FLOOR: Final = Release("0.10.0", 2)
+"""The oldest members that this operator manages, and the oldest to which it rolls back."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,15 +119,18 @@ def may_be_downgrade(old_tag: str, new_tag: str) -> bool:
     return new is not None and (old is None or new < old)
 
 
+def is_below_floor(tag: str) -> bool:
+    """False if the tag isn't a version."""
+    return _minor_version(tag) is not None and may_be_downgrade(FLOOR.version, tag)
+
+
 def why_too_old(new_tag: str, feature_level: int) -> str:
-    """Why this version can't read the data of a cluster with this level; empty if it can."""
-    new = _minor_version(new_tag)
-    needed = _FIRST_VERSIONS.get(feature_level)
-    if new is None or (needed is not None and new >= needed):
-        return ""
-    if needed is None:
+    """Why the members of a cluster with this level can't go back to this version; empty if they can."""
+    if is_below_floor(new_tag):
+        return f"this operator needs members of {FLOOR.version} or later"
+    if feature_level > FLOOR.feature_level:
         return f"the cluster has feature level {feature_level}, which this operator doesn't know"
-    return f"the cluster has feature level {feature_level}, which needs {needed[0]}.{needed[1]}.0 or later"
+    return ""
 
 
 def _minor_version(tag: str) -> tuple[int, int] | None:

@@ -17,7 +17,7 @@ _RENEWAL_S: Final = 3.0
 
 
 def operator_runs(cluster: Cluster) -> bool | None:
-    """Whether an operator holds the Lease that the status names. Operators before 0.3.0 name none."""
+    """Whether an operator holds the Lease that the status names. None if it names none yet."""
     namespace, _, name = (cluster.status("operatorLease") or "").partition("/")
     if not name:
         return None

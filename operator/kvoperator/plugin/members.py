@@ -149,7 +149,7 @@ def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
     else:
         cluster, member = _voter_of(member)
     message = str(cluster.condition("Available").get("message", ""))
-    advice = cluster.advice("Available")
+    advice = cluster.advice()
     is_under_way = cluster.status("operation", "type") == OperationType.RECOVER
     if cluster.holds("Available") and not is_under_way:
         raise CommandFailedError(f"{cluster} has a quorum, so there is nothing to recover from")
@@ -224,7 +224,7 @@ def adopt(name: str | None, yes: bool, wait: WaitOptions) -> None:
     """Let a new KVCluster continue with the volumes that an earlier one of the same name has left."""
     cluster = plugin_session().choose(name)
     require_operator(cluster)
-    advice = cluster.advice("Ready")
+    advice = cluster.advice()
     if "adoptVolumes" not in advice:
         raise CommandFailedError(
             f"{cluster} has no volumes to adopt; its status is {cluster.reason or 'missing'}"

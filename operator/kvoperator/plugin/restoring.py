@@ -163,8 +163,7 @@ def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_ru
     if dry_run:
         click.echo(yaml.safe_dump(manifest, sort_keys=False), nl=False)
         return
-    # Up to 0.8.0, the CRD lacks `podMetadata`.
-    created = Cluster(kubectl, kubectl.create(manifest, "--validate=warn"))
+    created = Cluster(kubectl, kubectl.create(manifest))
     note(f"Created KVCluster {created}.")
     if done := wait.for_cluster(created, _RestoreWatcher().is_restored):
         if moment := done.status("restore", "time"):

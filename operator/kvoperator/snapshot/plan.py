@@ -140,7 +140,7 @@ def _final_plan(
     artifact: Artifact | None = None,
 ) -> SnapshotPlan:
     status = dict(_status(observed, now_s, phase, message))
-    status["completionTime"] = status["completedAt"] = to_timestamp(now_s)
+    status["completionTime"] = to_timestamp(now_s)
     if artifact is not None:
         status["artifact"] = artifact.to_json()
     return SnapshotPlan(status=status, job=None, phase=phase, requeue_after_s=None)
@@ -172,9 +172,7 @@ def _status(
         status["message"] = shortened(message, _MAX_MESSAGE)
     if observed.job is not None or before.has("job"):
         status["job"] = snapshot_job_name(observed.name)
-        # Programs for v1alpha1 read startedAt and completedAt.
-        started = before.text("startTime") or before.text("startedAt") or to_timestamp(now_s)
-        status["startTime"] = status["startedAt"] = started
+        status["startTime"] = before.text("startTime") or to_timestamp(now_s)
     return status
 
 

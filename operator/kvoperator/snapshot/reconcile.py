@@ -14,6 +14,7 @@ from kvoperator.clients.events import Event, EventRecorder
 from kvoperator.clients.kube import CLUSTERS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS, KubeApi, Manifest
 from kvoperator.clients.pod_state import PodState
 from kvoperator.clients.warning_events import latest_warnings
+from kvoperator.cluster.migration import migrate_snapshot
 from kvoperator.cluster.observe import read_effective_spec
 from kvoperator.errors import (
     KubeConflictError,
@@ -65,7 +66,6 @@ class SnapshotReconciler:
         self._events = events
         self._guard = guard
         self._default_images = default_images
-        # This is a callable because the policy depends on the Lease, which the process acquires later.
         self._consent = consent
         self._metrics = metrics or Metrics()
         self._clock = clock
@@ -80,6 +80,8 @@ class SnapshotReconciler:
         snapshot = await self._cache.get(SNAPSHOTS, namespace, name)
         if snapshot is None or "deletionTimestamp" in snapshot["metadata"]:
             return None
+        if await migrate_snapshot(self._cache, self._guard, snapshot):
+            return _RETRY_S
         if (snapshot.get("status") or {}).get("phase") in _FINAL_PHASES:
             job = await self._cache.get(JOBS, namespace, names.snapshot_job_name(name))
             if job is not None and not job_from(job, [], "").has_ended:
@@ -170,9 +172,7 @@ class SnapshotReconciler:
 
     async def _bounded_resources(self, namespace: str) -> frozenset[str]:
         """The resources for which a LimitRange sets a minimum or a ratio."""
-        ranges: list[Manifest] = []
-        with contextlib.suppress(KubeRefusedError):  # the RBAC rules may be from an older release
-            ranges = await self._kube.list(LIMIT_RANGES, namespace)
+        ranges = await self._kube.list(LIMIT_RANGES, namespace)
         limits = [limit for limit_range in ranges for limit in limit_range["spec"].get("limits") or ()]
         bounds = (limit.get(bound) or () for limit in limits for bound in ("min", "maxLimitRequestRatio"))
         return frozenset(name for bound in bounds for name in bound)

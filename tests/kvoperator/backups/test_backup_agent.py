@@ -275,7 +275,7 @@ async def test_a_cluster_that_lost_archived_writes_goes_on_in_a_new_generation(
     for generation, revision in ((1, 2), (2, 1)):
         assert restore(f"file://{target}/generation-{generation}", "--archive")[1]["revision"] == revision
 
-    # Version 0.2.0 went on in a folder beside the first.
+    # An archive of 0.2.0 goes on in a folder beside the first.
     (target / "generation-2").rename(f"{target}-2")
     async with archiving(member, target) as pod:
         report = await pod.until(bool)

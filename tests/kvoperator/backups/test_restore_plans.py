@@ -6,8 +6,12 @@ from typing import Any
 
 import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, SECRETS, SERVICES, STATEFUL_SETS
-from kvoperator.cluster.plan.modes import restore_request
-from kvoperator.model.names import ANNOTATION_HAS_FOLLOWED, ANNOTATION_IDENTITY, ANNOTATION_RESTORE
+from kvoperator.model.names import (
+    ANNOTATION_HAS_FOLLOWED,
+    ANNOTATION_IDENTITY,
+    ANNOTATION_RESTORE,
+    DEFAULTS_MARK,
+)
 from kvoperator.model.restore import BEGINS_EMPTY
 from kvtest.operator import drills
 from kvtest.operator.accounts import add_user
@@ -151,16 +155,6 @@ async def test_an_earlier_time_may_be_in_the_archive_of_a_predecessor() -> None:
     await until(world, "Restored")
 
 
-async def test_old_members_are_not_stopped_for_a_revision_that_they_cannot_serve(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    world = await running(1, version="0.3.0")
-    monkeypatch.setattr(restore_request, "_NEEDED_REVISIONS", 2**37)  # the simulated revision is low
-    world.ask_for_restore()
-    await turns(world, 2)
-    assert "Set spec.version to 0.4.0" in shown(world)["error"]
-
-
 async def without_spec_follow(world: RestoringWorld) -> None:
     """The API server refuses to remove it before the promotion, so GitOps replaces the KVCluster."""
     await turns(world, 3)
@@ -193,14 +187,14 @@ async def test_a_standby_that_never_settles_is_known_without_spec_follow() -> No
     world.set_replicas(3)
     await turns(world, 3, seconds=20)
     (claim,) = world.kube.all(CLAIMS, NAMESPACE)
-    mark = ANNOTATION_HAS_FOLLOWED  # the operator of 0.2.0 set none
+    mark = ANNOTATION_HAS_FOLLOWED  # a backup tool may drop it
     world.kube.update(CLAIMS, claim, lambda one: one["metadata"]["annotations"].pop(mark, None))
     await without_spec_follow(world)
     assert world.condition("Following")["reason"] == "FollowRemoved"
 
 
 async def test_a_standby_is_known_on_adopted_volumes_without_its_mark() -> None:
-    """The operator of 0.2.0 set none, and later ones set none while the cluster is hibernated or paused."""
+    """A backup tool may drop it, and the operator sets none while the cluster is hibernated or paused."""
     world = await running(1, backup=BACKUP, follow=FOLLOW)
     await turns(world, 3)
     (claim,) = world.kube.all(CLAIMS, NAMESPACE)
@@ -253,7 +247,8 @@ async def test_a_volume_without_marks_is_not_taken_for_an_empty_one() -> None:
 async def test_the_founder_has_the_archivers_identity_only_until_it_serves() -> None:
     backup = {**AUTO, "podTemplate": {"spec": {"serviceAccountName": "backup"}}}
     world = RestoringWorld(1, replicas=1, spec={"backup": backup})
-    annotate(world, ANNOTATION_IDENTITY, f"{NAMESPACE}/c0ffee")
+    for name, value in {ANNOTATION_IDENTITY: f"{NAMESPACE}/c0ffee", **DEFAULTS_MARK}.items():
+        annotate(world, name, value)
     world.agent_error = "the bucket is away"
     await turns(world, 12)
     template = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["template"]["spec"]

@@ -23,12 +23,6 @@ async def finish(world: World) -> None:
     pytest.fail(world.describe())
 
 
-@pytest.fixture
-def old(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The cluster is from before peers had TLS by default."""
-    monkeypatch.setattr("kvoperator.cluster.observe.has_new_defaults", lambda *_: False)
-
-
 async def started(replicas: int = 3, **spec: object) -> TlsWorld:
     world = TlsWorld(1, replicas=replicas, spec=spec)
     await world.settle()
@@ -42,13 +36,13 @@ async def test_peers_of_a_new_cluster_use_tls() -> None:
 
 
 @pytest.mark.parametrize("replicas", [pytest.param(1, marks=pytest.mark.nightly), 3])
-async def test_an_old_cluster_gets_tls_moves_it_and_loses_it(old: None, replicas: int) -> None:
+async def test_a_cluster_gets_tls_moves_it_and_loses_it(replicas: int) -> None:
     world = await started(replicas)
     members = identities(world)
     for tls, scheme in ((MANAGED, "https"), (own_secrets(world, "a"), "https"), (None, "http")):
         world.change_spec({"tls": tls})
         await finish(world)
-        assert serving(world, "client") == serving(world, "peer") == {scheme}
+        assert (serving(world, "client"), serving(world, "peer")) == ({scheme}, {"https"})
     assert identities(world) == members
 
 
@@ -129,16 +123,7 @@ async def test_no_member_restarts_for_a_secret_that_is_missing() -> None:
     assert "waiting for Secret typo" in world.condition("Ready")["message"]
 
 
-async def test_members_that_can_not_share_a_port_are_left_alone() -> None:
-    world = await started(1, version="0.1.0")
-    pods = pod_uids(world)
-    world.change_spec({"tls": MANAGED})
-    await turns(world, 10)
-    assert pod_uids(world) == pods
-    assert "until spec.version is 0.2.0" in world.condition("SpecInvalid")["message"]
-
-
-async def test_a_template_from_before_tls_opens_no_port(old: None) -> None:
+async def test_a_template_from_before_tls_opens_no_port() -> None:
     world = await started(1)
     template = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["template"]
     world.change_spec({"tls": MANAGED})
@@ -150,9 +135,7 @@ async def test_a_template_from_before_tls_opens_no_port(old: None) -> None:
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(one, marks=pytest.mark.nightly) for one in range(1, 40))])
-async def test_users_may_change_their_mind_at_any_step(seed: int, request: pytest.FixtureRequest) -> None:
-    if seed % 2 == 0:
-        request.getfixturevalue("old")
+async def test_users_may_change_their_mind_at_any_step(seed: int) -> None:
     world = TlsWorld(seed)
     await world.settle()
     world.fault_rate = 0.01

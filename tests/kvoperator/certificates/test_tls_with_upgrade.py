@@ -5,6 +5,7 @@ import json
 import pytest
 from kvoperator.clients.kube import JOBS, PODS, SNAPSHOTS
 from kvoperator.model.backup import MORE_AUTHORITIES
+from kvoperator.model.upgrade import Release
 from kvoperator.snapshot.kind import KIND
 from kvtest.operator.mistakes import settled, turns
 from kvtest.operator.tls import content, own_secrets, served, trusts
@@ -65,12 +66,12 @@ async def test_the_snapshot_reaches_the_members(change):
 
 
 async def test_the_check_before_a_downgrade_reaches_the_members(monkeypatch):
-    async def feature_level(_members, endpoint):
+    async def release(_members, endpoint):
         schemes = served(world.kube.find(PODS, NAMESPACE, "demo-0"), "client")
-        return 0 if endpoint.partition(":")[0] in schemes else None
+        return Release("0.11.0", 2) if endpoint.partition(":")[0] in schemes else None
 
-    world = await settled(1, version="0.6.0")
-    monkeypatch.setattr(FakeMembers, "feature_level", feature_level)
-    world.change_spec({"version": "0.2.0", "tls": MANAGED})
+    world = await settled(1, version="0.11.0")
+    monkeypatch.setattr(FakeMembers, "release", release)
+    world.change_spec({"version": "0.10.0", "tls": MANAGED})
     await world.settle(100)
-    assert world.status()["version"] == "0.2.0"
+    assert world.status()["version"] == "0.10.0"

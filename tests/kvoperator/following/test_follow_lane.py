@@ -246,14 +246,8 @@ async def test_a_promoted_cluster_without_its_status_stays_promoted() -> None:
     assert (shown(world), world.follower.starts) == (("AllGood", "Promoted"), 1)
 
 
-@pytest.mark.parametrize(
-    ("state", "reason"),
-    [
-        (FollowReport(stage=Stage.NONE, revision=9), "NotEmpty"),
-        (FollowReport(stage=Stage.UNSUPPORTED), "FollowUnsupported"),
-    ],
-)
-async def test_a_cluster_that_cannot_follow_gets_no_follower(state: FollowReport, reason: str) -> None:
+async def test_a_cluster_that_cannot_follow_gets_no_follower() -> None:
+    state, reason = FollowReport(stage=Stage.NONE, revision=9), "NotEmpty"
     world = World(1, replicas=1)
     await world.settle()
     members, world.follower.state = member_pods(world), state

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 483b48b23cf10c09
+    kvcluster.dev/applied-hash: 6c72df9fe503ab9a
 spec:
   ipFamilyPolicy: PreferDualStack
   type: ClusterIP
@@ -26,6 +26,7 @@ spec:
     app.kubernetes.io/name: kvcluster
     kvcluster.dev/cluster: demo
     kvcluster.dev/role: voter
+    kvcluster.dev/serving: 'true'
   ports:
   - name: client
     port: 2379

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 6d57e9dd70630902
+    kvcluster.dev/applied-hash: 8cce62e7a2b8a30d
 spec:
   minAvailable: 3
   selector:
@@ -26,4 +26,5 @@ spec:
       app.kubernetes.io/name: kvcluster
       kvcluster.dev/cluster: demo
       kvcluster.dev/role: voter
+      kvcluster.dev/serving: 'true'
   unhealthyPodEvictionPolicy: AlwaysAllow

@@ -18,7 +18,8 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: bab31cd6bf268c13
+    kvcluster.dev/respect-policies: 'true'
+    kvcluster.dev/applied-hash: 160dc4108e974767
 spec:
   podSelector:
     matchLabels:

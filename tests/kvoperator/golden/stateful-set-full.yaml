@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 8c6d557f8f06edc9
+    kvcluster.dev/applied-hash: 4d2a8ed4fee29e94
 spec:
   replicas: 5
   serviceName: demo-peers
@@ -48,7 +48,8 @@ spec:
       annotations:
         kubectl.kubernetes.io/default-container: kvnode
         note: kept
-        kvcluster.dev/spec-hash: 9564024e7436a052
+        kvcluster.dev/defaults: 0.2.0
+        kvcluster.dev/spec-hash: b4f662eae807d465
         kvcluster.dev/initial-cluster: demo-0=https://demo-0.demo-peers.apps.svc:2380,demo-1=https://demo-1.demo-peers.apps.svc:2380,demo-2=https://demo-2.demo-peers.apps.svc:2380,demo-3=https://demo-3.demo-peers.apps.svc:2380,demo-4=https://demo-4.demo-peers.apps.svc:2380,demo-5=https://demo-5.demo-peers.apps.svc:2380,demo-6=https://demo-6.demo-peers.apps.svc:2380
         kvcluster.dev/initial-cluster-state: existing
     spec:
@@ -66,7 +67,7 @@ spec:
       terminationGracePeriodSeconds: 30
       containers:
       - name: kvnode
-        image: example.org/node:0.1.0
+        image: example.org/node:0.10.0
         command:
         - kvnode
         args:
@@ -126,6 +127,8 @@ spec:
           value: demo-peers.$(POD_NAMESPACE).svc
         - name: KVCTL_ENDPOINTS
           value: https://$(POD_NAME).demo-peers.apps.svc:2379
+        - name: ETCD_QUOTA_COMPACTION
+          value: 'true'
         ports:
         - name: client
           containerPort: 2379

@@ -18,7 +18,7 @@ metadata:
     controller: true
     blockOwnerDeletion: true
   annotations:
-    kvcluster.dev/applied-hash: 5b65d532e348dd86
+    kvcluster.dev/applied-hash: 75a2b3c4696738cf
 spec:
   replicas: 1
   serviceName: demo-peers
@@ -46,8 +46,9 @@ spec:
         kvcluster.dev/serving: 'true'
       annotations:
         kubectl.kubernetes.io/default-container: kvnode
-        kvcluster.dev/spec-hash: c9295562deb51ab2
-        kvcluster.dev/initial-cluster: demo-0=http://demo-0.demo-peers.apps.svc:2380
+        kvcluster.dev/defaults: 0.2.0
+        kvcluster.dev/spec-hash: 000cd55dc10b6f2a
+        kvcluster.dev/initial-cluster: demo-0=https://demo-0.demo-peers.apps.svc:2380
         kvcluster.dev/initial-cluster-state: new
     spec:
       serviceAccountName: demo
@@ -72,13 +73,18 @@ spec:
         - --data-dir=/var/lib/kvnode/data
         - --listen-client-urls=http://0.0.0.0:2379
         - --advertise-client-urls=http://$(POD_NAME).demo-peers.apps.svc:2379
-        - --listen-peer-urls=http://0.0.0.0:2380
-        - --initial-advertise-peer-urls=http://$(POD_NAME).demo-peers.apps.svc:2380
+        - --listen-peer-urls=https://0.0.0.0:2380
+        - --initial-advertise-peer-urls=https://$(POD_NAME).demo-peers.apps.svc:2380
         - --listen-metrics-urls=http://0.0.0.0:2381
         - --initial-cluster=$(INITIAL_CLUSTER)
         - --initial-cluster-state=$(INITIAL_CLUSTER_STATE)
         - --initial-cluster-token=apps/demo/11111111-2222-3333-4444-555555555555
         - --log-format=json
+        - --peer-cert-file=/etc/kvcluster/peer-tls/tls.crt
+        - --peer-key-file=/etc/kvcluster/peer-tls/tls.key
+        - --peer-trusted-ca-file=/etc/kvcluster/peer-tls/ca.crt
+        - --peer-client-cert-auth
+        - --peer-skip-client-san-verification
         env:
         - name: POD_NAME
           valueFrom:
@@ -104,6 +110,8 @@ spec:
               fieldPath: metadata.namespace
         - name: ETCD_PEER_DOMAIN
           value: demo-peers.$(POD_NAMESPACE).svc
+        - name: ETCD_QUOTA_COMPACTION
+          value: 'true'
         ports:
         - name: client
           containerPort: 2379
@@ -127,6 +135,9 @@ spec:
           mountPath: /var/lib/kvnode
         - name: tmp
           mountPath: /tmp
+        - name: peer-tls
+          mountPath: /etc/kvcluster/peer-tls
+          readOnly: true
         - name: kvctl-tls
           mountPath: /etc/kvcluster/client
           readOnly: true
@@ -160,9 +171,17 @@ spec:
           periodSeconds: 10
           timeoutSeconds: 5
           failureThreshold: 6
+        resources:
+          requests:
+            cpu: 100m
+            memory: 256Mi
       volumes:
       - name: tmp
         emptyDir: {}
+      - name: peer-tls
+        secret:
+          secretName: demo-peer-tls
+          defaultMode: 288
       - name: kvctl-tls
         projected:
           defaultMode: 288
@@ -185,6 +204,14 @@ spec:
                   app.kubernetes.io/name: kvcluster
                   kvcluster.dev/cluster: demo
               topologyKey: kubernetes.io/hostname
+      topologySpreadConstraints:
+      - maxSkew: 1
+        topologyKey: topology.kubernetes.io/zone
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector:
+          matchLabels:
+            app.kubernetes.io/name: kvcluster
+            kvcluster.dev/cluster: demo
   volumeClaimTemplates:
   - apiVersion: v1
     kind: PersistentVolumeClaim

@@ -4,7 +4,7 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS
 from kvoperator.model import names
 from kvtest.operator.copies import become_copy
-from kvtest.operator.world import NAME, NAMESPACE, OLD_IMAGES, World
+from kvtest.operator.world import NAME, NAMESPACE, World
 
 
 async def run(world: World, passes: int) -> str:
@@ -86,7 +86,7 @@ async def test_copied_pods_on_the_clusters_own_volumes_are_replaced() -> None:
 
 
 async def test_an_upgraded_cluster_that_has_lost_its_pods_is_no_copy() -> None:
-    world = await running(OLD_IMAGES[1])
+    world = await running()
     forget_homes(world)
     world.kube.remove(STATEFUL_SETS, world.kube.find(STATEFUL_SETS, NAMESPACE, NAME))
     lose_pods(world)
@@ -104,7 +104,7 @@ async def test_a_mistyped_request_leaves_unmarked_volumes_as_they_are() -> None:
 
 
 async def test_a_paused_copy_says_that_it_is_one() -> None:
-    world = await running(OLD_IMAGES[1])
+    world = await running()
     world.change_spec({"paused": True})
     become_copy(world, has_workload=True, has_pods=True)
     await run(world, 2)

@@ -130,6 +130,9 @@ async def test_a_first_member_that_the_operator_can_not_reach_is_named() -> None
         async def observe(self, *_: object) -> MemberReport:
             return MemberReport(membership=None, statuses={})
 
+        async def release(self, _endpoint: str) -> None:
+            return None
+
     async def connect(_namespace: str, _spec: object) -> Any:
         return Unreachable()
 

@@ -110,10 +110,10 @@ async def test_only_a_new_cluster_declares_a_protocol_by_default() -> None:
 
     world = await settled()
     assert protocols() == ["tcp", "tcp"]
-    for service in list(world.kube.all(SERVICES, NAMESPACE)):  # as 0.4.0 made them
+    for service in list(world.kube.all(SERVICES, NAMESPACE)):
         world.kube.update(SERVICES, service, lambda one: one["spec"]["ports"][0].pop("appProtocol"))
     await turns(world, 15)
-    assert protocols() == [None, None]
-    world.change_spec({"service": {"appProtocol": "tcp"}})
-    await turns(world, 15)
     assert protocols() == ["tcp", "tcp"]
+    world.change_spec({"service": {"appProtocol": "grpc"}})
+    await turns(world, 15)
+    assert protocols() == ["grpc", "grpc"]

@@ -12,7 +12,6 @@ from kvtest.operator.world import NAME, NAMESPACE
 from kvtest.operator.world.member_api import FakeMembers
 
 CUT_OFF = Ailment(why="it hears from no leader", can_step_aside=True)
-OLD = Ailment(why="as 0.6.0 shows it", keeps_clients=True)
 NODES = ResourceType("v1", "nodes", "Node")
 ALL = {f"{NAME}-{ordinal}" for ordinal in range(3)}
 SICK = f"{NAME}-2"
@@ -86,12 +85,12 @@ async def test_the_status_names_another_cluster_that_answers_at_its_address(monk
     assert "cluster bad answers at its address" in conditions["Degraded"]["message"]
 
 
-@pytest.mark.parametrize("ailment", [CUT_OFF, OLD, None])
+@pytest.mark.parametrize("ailment", [CUT_OFF, None])
 async def test_it_is_restarted_with_growing_pauses_and_keeps_its_volume(ailment):
     world = await settled()
     before, world.ailments[2] = identities(world), ailment
     world.lost_by_leader = set(before.values())
-    await turns(world, 70, seconds=15 if ailment is OLD else 80)
+    await turns(world, 70, seconds=80)
     restarts_s = times_of(world, f"delete pods {SICK}")
     pauses_s = [later - earlier for earlier, later in pairwise(restarts_s)]
     assert len(pauses_s) >= 3
@@ -138,11 +137,21 @@ async def test_it_returns_to_the_service_if_the_others_fail_too():
     assert not times_of(world, "delete")
 
 
-async def test_a_short_pause_in_catching_up_causes_no_restart():
+@pytest.fixture
+def keeps_clients(monkeypatch):
+    """The member can't be told to step aside, so its restart is early."""
+
+    async def refuse(*_):
+        raise MemberError("invalid auth token")
+
+    monkeypatch.setattr(FakeMembers, "step_aside", refuse)
+
+
+async def test_a_short_pause_in_catching_up_causes_no_restart(keeps_clients):
     world = await settled()
     world.ailments[2] = Ailment(why="slow", is_catching_up=True)
     await turns(world, 40, seconds=4)
-    world.ailments[2] = OLD
+    world.ailments[2] = CUT_OFF
     await turns(world, 2, seconds=2)
     assert not times_of(world, "delete")
     await turns(world, 6, seconds=5)
@@ -164,15 +173,12 @@ async def test_one_pass_changes_the_label_and_the_budget_even_right_after_a_reco
 
 @pytest.mark.parametrize(
     ("ailment", "obeys", "wait_s"),
-    [(CUT_OFF, True, 300), (None, True, 300), (OLD, True, 20), (CUT_OFF, False, 20)],
-    ids=["it steps aside", "silent", "0.6.0", "the operator can't log in"],
+    [(CUT_OFF, True, 300), (None, True, 300), (CUT_OFF, False, 20)],
+    ids=["it steps aside", "silent", "the operator can't log in"],
 )
-async def test_the_restart_is_early_only_if_that_frees_the_clients(monkeypatch, ailment, obeys, wait_s):
-    async def refuse(*_):
-        raise MemberError("invalid auth token")
-
+async def test_the_restart_is_early_only_if_that_frees_the_clients(request, ailment, obeys, wait_s):
     if not obeys:
-        monkeypatch.setattr(FakeMembers, "step_aside", refuse)
+        request.getfixturevalue("keeps_clients")
     world = await settled()
     world.now_s += 1000
     world.ailments[2], world.lost_by_leader = ailment, set(identities(world).values())
@@ -183,13 +189,13 @@ async def test_the_restart_is_early_only_if_that_frees_the_clients(monkeypatch, 
     assert times_of(world, f"delete pods {SICK}")
 
 
-async def test_it_is_not_restarted_while_its_node_is_cordoned():
+async def test_it_is_not_restarted_while_its_node_is_cordoned(keeps_clients):
     world = await settled()
     world.kube.put(NODES, {"metadata": {"name": "n", "namespace": ""}, "spec": {"unschedulable": True}})
     world.kube.update(
         PODS, world.kube.find(PODS, NAMESPACE, SICK), lambda pod: pod["spec"].update(nodeName="n")
     )
-    world.ailments[2] = OLD
+    world.ailments[2] = CUT_OFF
     await turns(world, 10, seconds=100)
     assert (serving(world), times_of(world, "delete")) == (ALL - {SICK}, [])
     assert "delete pod" not in str(world.status())
@@ -207,7 +213,7 @@ async def test_no_restart_delays_the_rollback_of_an_upgrade():
         world.now_s += 10
         world.run_controllers()
         world.ailments = {
-            int(pod["metadata"]["name"][-1]): OLD
+            int(pod["metadata"]["name"][-1]): Ailment(why="it hears from no leader")
             for pod in world.kube.all(PODS, NAMESPACE)
             if pod["spec"]["containers"][0]["image"].endswith(":2")
         }

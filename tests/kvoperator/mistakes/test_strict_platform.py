@@ -37,7 +37,7 @@ def warnings(world: World) -> list[str]:
 
 
 async def test_objects_that_may_not_get_their_owner_back_are_still_corrected() -> None:
-    """As on OpenShift after a restore by Velero, with the roles of 0.8.0."""
+    """As on OpenShift after a restore by Velero, with roles that lack `delete`."""
     world, may_delete = await settled(), False
     resources = {resource.plural: resource for resource in (SERVICES, SERVICE_ACCOUNTS, DISRUPTION_BUDGETS)}
 

@@ -281,9 +281,8 @@ async def test_a_new_cluster_gets_all_its_volumes_and_pods_at_once() -> None:
     assert not [line for line in world.log if "exited" in line]
 
 
-@pytest.mark.parametrize("spec", [{"version": "0.4.0"}, {"backup": BACKUP | {"autoRestore": True}}], ids=str)
-async def test_the_first_pod_starts_alone_if_the_others_could_not_wait(spec: Manifest) -> None:
-    world = World(5, spec=spec)
+async def test_the_first_pod_starts_alone_if_the_others_could_not_wait() -> None:
+    world = World(5, spec={"backup": BACKUP | {"autoRestore": True}})
     while not pod_uids(world):
         await world.operator_pass()
         world.run_stateful_set()

@@ -5,7 +5,6 @@ from collections.abc import Callable
 import pytest
 from kvoperator.clients.kube import (
     CLAIMS,
-    CLUSTERS,
     DISRUPTION_BUDGETS,
     JOBS,
     PODS,
@@ -23,7 +22,6 @@ from kvtest.operator.mistakes import (
     identities,
     pod_uids,
     storage_classes,
-    the_cluster,
     turns,
 )
 from kvtest.operator.site import THREE_ZONES, Site, production_spec
@@ -304,16 +302,10 @@ async def test_a_corrected_size_keeps_the_quota_above_the_data(size, reason):
     assert world.condition("Ready")["reason"] == reason
 
 
-@pytest.mark.parametrize("missing", [(), ("settledSize", "method")], ids=["new", "from 0.5.0"])
-async def test_a_refused_size_does_not_lower_the_quota_after_hibernation(missing):
-    def forget(resource):
-        for field in missing:
-            del resource["status"]["storage"]["edit"][field]
-
+async def test_a_refused_size_does_not_lower_the_quota_after_hibernation():
     world = await grown_on_static_disks()
     edit(world, size="10Gi", storageClassName="static")
     await turns(world, 8)
-    world.kube.update(CLUSTERS, the_cluster(world), forget)
     for is_hibernated in False, True, False:
         world.change_spec({"hibernated": is_hibernated})
         await turns(world, 12, seconds=4)

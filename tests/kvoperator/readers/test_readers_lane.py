@@ -17,10 +17,9 @@ from kvoperator.clients.kube import (
 )
 from kvoperator.cluster.observe import observe_objects
 from kvoperator.cluster.observe_readers import observe_readers
-from kvoperator.errors import MemberRefusedError, MemberTooOldError
+from kvoperator.errors import MemberRefusedError
 from kvoperator.model import names
 from kvoperator.model.spec import SpecError, parse_cluster_spec
-from kvoperator.model.status import to_timestamp
 from kvtest.operator.accounts import set_secret
 from kvtest.operator.mistakes import the_cluster
 from kvtest.operator.readers import READERS
@@ -213,15 +212,8 @@ async def test_readers_stop_for_hibernation_and_recovery_but_not_for_a_pause() -
 
 
 async def test_the_condition_says_why_the_members_refuse_readers() -> None:
-    world = await started(replicas=1, readers=0, version="0.1.0")
+    world = await started(replicas=1, readers=0)
     world.change_spec({"readers": 1})
-    await until(world, lambda: world.condition("Ready")["reason"] == "ReadersUnsupported")
-    assert "node:0.1.0 has no readers" in world.condition("Ready")["message"]
-    assert not world.kube.find(STATEFUL_SETS, NAMESPACE, READERS)
-
-    world.readers.refusal = MemberTooOldError("unknown service")
-    world.change_spec({"version": "latest"})
-    await until(world, lambda: world.readers.pods(world) and reason(world) == "ReadersUnsupported")
     world.readers.refusal = MemberRefusedError("member demo-1 is not connected")
     await until(world, lambda: reason(world) == "ReadersRefused")
     assert world.condition("Ready")["message"].endswith("demo-1 is not connected")
@@ -229,28 +221,18 @@ async def test_the_condition_says_why_the_members_refuse_readers() -> None:
     await as_specified(world)
 
 
-async def test_the_status_says_until_when_and_why_the_first_reader_waits() -> None:
+async def test_a_reader_that_had_to_wait_gets_all_its_time_to_catch_up() -> None:
     world = await started(replicas=1, readers=0)
+    world.readers.refusal = MemberRefusedError("member demo-1 is not connected")
     world.change_spec({"readers": 1})
-    end_s, messages = world.now_s // 60 * 60 + 840, set()  # at a full minute, where rounding could waver
-    for jitter_s in (-3, 3) * 3:
-        left = f"try again in {end_s - world.now_s + jitter_s:.0f} s (--feature-level-delay)"
-        world.readers.refusal = MemberRefusedError(f"all members must first run for 900 s, so ...; {left}")
-        for _ in range(3):
-            await until(world, lambda: world.condition("Ready")["reason"] == "ReadersAwaitRollbackWindow")
-        messages.add(world.condition("Ready")["message"])
-    (message,) = messages
-    assert any(f"at about {to_timestamp(end_s + late_s)}, " in message for late_s in (0, 60))
-    assert "when all voters have run for 15 minutes" in message
-    assert f"--skip-delay --peer-urls https://{READERS}-0.demo-peers.apps.svc:2380 -c demo" in message
-
+    await until(world, lambda: reason(world) == "ReadersRefused")
+    end_s = world.now_s + 840
     world.now_s, world.readers.refusal = end_s, None
     world.readers.lagging.add(f"{READERS}-0")
     await until(world, lambda: world.now_s > end_s + 10)
     assert world.condition("Ready")["message"].endswith("catching up")
     world.readers.lagging.clear()
     await as_specified(world)
-    assert not any(one["type"] == "Warning" for one in world.kube.all(EVENTS, NAMESPACE))
 
 
 async def test_a_reader_that_does_not_catch_up_points_to_the_namespaces_policy() -> None:
@@ -312,14 +294,6 @@ async def test_no_reader_starts_if_the_certificate_lists_only_the_voters() -> No
     await until(world, lambda: world.condition("Ready").get("reason") == "ReadersNotInCertificate")
     assert "Add the name *.demo-peers.apps.svc" in world.condition("Ready")["message"]
     assert not world.readers.pods(world)
-
-
-async def test_only_the_first_pods_of_a_cluster_that_begins_with_readers_skip_the_delay() -> None:
-    world = await started()
-    pods = [*world.kube.all(PODS, NAMESPACE), *world.readers.pods(world)]
-    skipping = [pod["metadata"]["name"] for pod in pods if "FEATURE_LEVEL_DELAY" in str(pod)]
-    assert skipping == ["demo-0", "demo-1", "demo-2"]
-    assert "FEATURE_LEVEL_DELAY" not in str(world.kube.find(STATEFUL_SETS, NAMESPACE, NAME))
 
 
 async def test_the_name_of_another_cluster_stays_taken_while_its_stateful_set_is_replaced() -> None:

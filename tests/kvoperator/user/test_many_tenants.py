@@ -197,7 +197,7 @@ async def test_unreadable_namespaces_lose_nothing_and_hold_up_no_deletion(teams,
     teams.delete("c")
     assert (await teams.run(1))["change"] == 2
 
-    teams.refused = {("list_all", NAMESPACES, None)}  # the roles of 0.6.0
+    teams.refused = {("list_all", NAMESPACES, None)}  # as with watchNamespaces
     teams.withdraw("b")
     await teams.run(2)
     assert (teams.reason("a"), teams.world.accounts.roles.keys()) == ("AllGood", {"root", "a/web"})

@@ -8,7 +8,6 @@ from functools import partial
 import pytest
 from kvoperator.clients.kube import CLUSTERS, EVENTS, PODS, SECRETS, SERVICES, USERS, has_labels
 from kvoperator.model import auth
-from kvoperator.model.names import FINALIZER
 from kvoperator.model.observed import MemberStatus
 from kvtest.operator.accounts import (
     add_user,
@@ -97,17 +96,6 @@ async def test_a_lagging_cache_removes_nobody(world: World) -> None:
     add_user(world, "mail")
     await world.reconciler.run_pass(NAMESPACE, "demo")
     assert world.accounts.accepts("mail", "old")
-
-
-@pytest.mark.parametrize("is_deleted", [False, True])
-async def test_the_released_finalizer_is_removed(world: World, is_deleted: bool) -> None:
-    user = world.kube.find(USERS, NAMESPACE, "shop")
-    world.kube.update(USERS, user, lambda one: one["metadata"].update(finalizers=[FINALIZER, "theirs"]))
-    if is_deleted:
-        delete_user(world)
-    await turns(world, 1)
-    assert world.kube.find(USERS, NAMESPACE, "shop")["metadata"]["finalizers"] == ["theirs"]
-    assert ("shop" in world.accounts.roles) != is_deleted
 
 
 def is_reachable(world: World) -> bool:

@@ -55,7 +55,7 @@ async def test_an_edit_keeps_the_prefix_and_the_status_names_the_field(team, bef
     await team.apply(*before)
     if loss == "secret":
         team.kube.remove(SECRETS, team.kube.find(SECRETS, "shop", "web"))
-    elif loss == "status":  # as 0.7.0 left it
+    elif loss == "status":
         patch = {"status": {"prefix": None, "receiptsUnder": None}}
         await team.kube.patch(USERS, "shop", "web", patch, subresource="status")
     team.world.restart_operator()

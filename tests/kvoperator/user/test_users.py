@@ -235,9 +235,9 @@ async def test_restored_data_gets_the_password_in_the_new_clusters_secret() -> N
         "status": {"phase": "Succeeded", "artifact": {"uri": "pvc://backups/s.snap", "sha256": "ab" * 32}},
     }
     world.kube.put(SNAPSHOTS, snapshot)
-    set_secret(world, "old-root", {"username": "root", "password": "old"})
+    set_secret(world, "demo-root", {"username": "root", "password": "new"})
     for change in (
-        auth.AddUser("root", "old"),
+        auth.AddUser("root", "new"),  # the agent sets it while it restores
         auth.GrantRole("root", "root"),
         auth.AddRole("kvuser:shop"),
         auth.AddUser("shop", "old"),
@@ -247,7 +247,7 @@ async def test_restored_data_gets_the_password_in_the_new_clusters_secret() -> N
     add_user(world)
     await world.settle()
     await turns(world, 2)
-    assert not world.accounts.accepts("root", "old")
+    assert not world.accounts.accepts("shop", "old")
     assert works(world, read_secret(world, "demo-root"))
     assert works(world, read_secret(world, "shop"))
 

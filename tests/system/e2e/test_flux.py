@@ -256,7 +256,7 @@ def test_a_restart_by_the_plugin_happens_once(prod: Writer, kv: Plugin):
     assert "Restarted all members" in kv("restart", f"--timeout={STEP_S}s")
     wait_for_flux()
     token = PLAIN.resource()["metadata"]["annotations"]["kvcluster.dev/restartedAt"]
-    # The plugin of 0.9.0 used kubectl's field manager, so Flux removed its annotation.
+    # If kubectl had set the annotation, Flux would remove it.
     PLAIN.kubernetes.kubectl("annotate", "kvcluster", PLAIN.name, "kvcluster.dev/restartedAt-")
     wait_for_flux()
     PLAIN.wait_settled(3, STEP_S)

@@ -1,14 +1,13 @@
-"""An upgrade of the last release's operator, with all features on, restarts no member."""
+"""An upgrade of the last release's operator restarts no member. Nor does a rollback."""
 
 from pathlib import Path
 from unittest.mock import ANY
 
 import pytest
-from kvtest.documents import ROOT
 from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import eventually
-from kvtest.e2e.production import plugin_in
+from kvtest.e2e.kubernetes import CommandFailedError, eventually
+from kvtest.e2e.production import install_production, plugin_in
 from kvtest.e2e.release import Release
 from kvtest.e2e.restores import ask_for_restore, create_backed_up, value_in
 from kvtest.released.checkouts import RELEASES
@@ -18,6 +17,29 @@ pytestmark = [pytest.mark.nightly, pytest.mark.alone]
 
 NAMESPACE = "e2e-upgraded"
 MEMBERS = ("main-0", "main-1", "main-2", "main-reader-0", "standby-0")
+OLD_SPEC = {
+    "storage": {"size": "1Gi"},
+    "tls": {"mode": "Disabled"},
+    "podTemplate": {"labels": {"team": "storage"}, "tolerations": [{"key": "kv", "operator": "Exists"}]},
+    "config": {
+        "quotaBytes": "200Mi",
+        "heartbeatInterval": "0.2s",
+        "electionTimeout": "3s",
+        "autoCompaction": {"mode": "Periodic", "retention": "60m"},
+    },
+}
+NEW_SPEC = {
+    "podTemplate": {
+        "metadata": {"labels": {"team": "storage"}},
+        "spec": {"tolerations": [{"key": "kv", "operator": "Exists"}]},
+    },
+    "config": {
+        "quota": "200Mi",
+        "heartbeatIntervalMilliseconds": 200,
+        "electionTimeoutMilliseconds": 3000,
+        "autoCompaction": {"retentionSeconds": 3600},
+    },
+}
 
 
 @pytest.mark.timeout(2400)
@@ -59,15 +81,78 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             for cluster in (main, standby):
                 kubernetes.patch("kvcluster", cluster.name, {"spec": {"progressDeadlineSeconds": 601}})
             wait_for_all()
-            eventually(
-                "the KVUser is seen", lambda: "settledGeneration" in user_and_secret()[0]["status"], 60
-            )
             found = application.check(notes)
         assert processes() == before
-        # The status gains the field that Flux's health check reads, and nothing else changes.
         user["metadata"]["resourceVersion"] = ANY
-        user["status"]["settledGeneration"] = 1
         assert (found["failed"], user_and_secret()) == (0, [user, secret])
+
+
+@pytest.mark.timeout(2400)
+def test_production_and_old_names_go_up_and_back(
+    release: Release, released: Release, bucket, timeline, tmp_path
+):
+    def processes() -> dict[str, tuple[str, int, list[str]]]:
+        pods = {name: kubernetes.get("pod", name) for name in voters}
+        return {
+            name: (
+                pod["metadata"]["uid"],
+                pod["status"]["containerStatuses"][0]["restartCount"],
+                pod["spec"]["containers"][0]["args"],
+            )
+            for name, pod in pods.items()
+        }
+
+    def edit_both(**spec: object) -> None:
+        """Only the operator that runs now can report this generation as settled."""
+        for cluster in (prod, old):
+            kubernetes.patch("kvcluster", cluster.name, {"spec": spec})
+        for cluster in (prod, old):
+            cluster.wait_settled(3, 600)
+
+    def assert_all_written(notes: list[str]) -> None:
+        assert application.check(notes)["failed"] == 0
+        assert kubernetes.execute("old-0", "kvctl", "get", "key", "--print-value-only") == "kept\n"
+
+    voters = [f"{name}-{ordinal}" for name in ("prod", "old") for ordinal in range(3)]
+    with own_namespace(NAMESPACE, bucket) as kubernetes:
+        released.install(only_here := f"watchNamespaces={{{NAMESPACE}}}")
+        prod, old = (Cluster(kubernetes=kubernetes, name=name) for name in ("prod", "old"))
+        manifest = {"kind": "KVCluster", "metadata": {"name": "old"}, "spec": OLD_SPEC}
+        kubernetes.apply(manifest | {"apiVersion": "kvcluster.dev/v1alpha1"})
+        install_production(kubernetes, bucket, tmp_path, released.chart.parents[1], size="1Gi")
+        old.wait_settled(3, 360)
+        kubernetes.execute("old-0", "kvctl", "put", "key", "kept")
+        application = Application(kubernetes, released.node_image, user="orders")
+        application.start()
+        before, spec = processes(), prod.resource()["spec"]
+
+        with timeline.step(f"helm upgrade from {RELEASES[-1]}") as notes:
+            release.upgrade(only_here)
+            eventually("the names are new", lambda: "tls" not in old.resource()["spec"], 120)
+            assert prod.resource()["spec"] == spec
+            edit_both(progressDeadlineSeconds=601)
+            assert old.resource()["spec"].items() >= NEW_SPEC.items()
+            assert_all_written(notes)
+        assert processes() == before
+        with pytest.raises(CommandFailedError, match="Use heartbeatIntervalMilliseconds"):
+            kubernetes.apply(manifest | {"apiVersion": "kvcluster.dev/v1beta1"})
+
+        with timeline.step("helm rollback") as notes:
+            release.roll_back()
+            edit_both(progressDeadlineSeconds=602)
+            assert_all_written(notes)
+        assert processes() == before
+
+        release.upgrade(only_here)
+        for image in (release.node_image, released.node_image):
+            with timeline.step(f"members to {image}") as notes:
+                edit_both(version=image.rpartition(":")[2])
+                assert_all_written(notes)
+            assert {kubernetes.get("pod", name)["spec"]["containers"][0]["image"] for name in voters} == {
+                image
+            }
+        flags = {flag.replace("=60m", "=1h") for flag in before["old-0"][2]}
+        assert set(processes()["old-0"][2]) == flags
 
 
 @pytest.mark.timeout(2400)
@@ -107,7 +192,9 @@ def test_a_recovery_and_a_restore_go_on(release: Release, released: Release, buc
 
 
 @pytest.mark.timeout(2400)
-def test_each_plugin_works_with_the_other_operator(release: Release, released: Release, bucket, tmp_path):
+def test_the_released_plugin_works_with_the_upgraded_operator(
+    release: Release, released: Release, bucket, tmp_path
+):
     def member_ids() -> set[str]:
         return {member["id"] for member in cluster.resource()["status"]["members"]}
 
@@ -131,6 +218,5 @@ def test_each_plugin_works_with_the_other_operator(release: Release, released: R
         cluster = Cluster(kubernetes=kubernetes, name="mixed")
         cluster.create(replicas=3, storage={"size": "1Gi"})
         cluster.wait_settled(3, 300)
-        operate("present", ROOT)
         release.upgrade(only_here)
         operate("released", released.chart.parents[1])

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from kvclient import KvClientError
 from kvclient.aio import Client
+from kvnode import __version__
 from kvoperator.clients.member import MemberClient
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.released.checkouts import RELEASES, released_kvnode
@@ -106,7 +107,7 @@ async def test_a_command_of_the_leader_raises_the_level_too(cluster: Callable[..
     async with Client(member.client_url, timeout_s=DEADLINE_S) as client:
         await client.lease.grant(1)
     wait_until(lambda: level_of(member) == 3, what="the lease's expiry has raised the level")
-    assert await MemberClient().feature_level(member.client_url) == 3
+    assert await MemberClient().release(member.client_url) == (__version__, 3)
 
 
 @pytest.mark.outside

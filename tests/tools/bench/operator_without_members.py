@@ -17,6 +17,7 @@ from kvoperator.clients.member import MemberClient, MemberReport
 from kvoperator.model import names
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
 from kvoperator.model.quotas import StoredQuotas
+from kvoperator.model.upgrade import FLOOR, Release
 
 __all__: list[str] = []
 
@@ -60,6 +61,9 @@ class Members:
 
     def accounts(self, _: object, credentials: Credentials | None) -> object:
         return self._real.accounts(ENDPOINTS, credentials) if ENDPOINTS else nullcontext(self)
+
+    async def release(self, _endpoint: str) -> Release:
+        return FLOOR
 
     async def until_one_fails(self, _endpoints: Sequence[str]) -> None:
         await asyncio.Event().wait()

@@ -15,20 +15,19 @@ spec:
     singular: kvcluster
     shortNames: [kvc]
     categories: [kv] # not all: `kubectl delete all --all` would delete clusters
-  # Both versions have one schema, so the API server drops nothing when it converts between them. Where
-  # v1alpha1 had other names, the schema has both. Each old name keeps the rules that it had.
+  # A field whose rule is "false" has a new name. The API server would silently prune it if it weren't listed.
   conversion: {strategy: None}
   versions:
     - name: v1beta1
       served: true
-      storage: false
-      subresources: &subresources
+      storage: true
+      subresources:
         status: {}
         scale:
           specReplicasPath: .spec.replicas
           statusReplicasPath: .status.replicas
           labelSelectorPath: .status.selector
-      additionalPrinterColumns: &columns
+      additionalPrinterColumns:
         - {name: Version, type: string, jsonPath: .status.version}
         - {name: Desired, type: integer, jsonPath: .spec.replicas}
         - {name: Ready, type: integer, jsonPath: .status.readyReplicas}
@@ -69,7 +68,7 @@ spec:
             - rule: >-
                 has(self.spec.follow) || !has(oldSelf.spec.follow) || (has(oldSelf.status) && has(oldSelf.status.follow)
                 && (oldSelf.status.follow.phase == 'Promoted'
-                || oldSelf.status.conditions.exists(c, c.reason in ['NotEmpty', 'FollowUnsupported'])))
+                || oldSelf.status.conditions.exists(c, c.reason == 'NotEmpty')))
               fieldPath: .spec.follow
               message: >-
                 follow can't be removed before the promotion: the cluster would accept no writes. Set follow.promote, or
@@ -96,13 +95,6 @@ spec:
               message: "metadata.name must be at most 40 characters: pod and DNS names are made from it"
             - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
               message: "metadata.name must be a DNS label that starts with a letter: Services are named after it"
-            # In v1alpha1, such a section means no TLS. Who writes one today expects TLS, so refuse new ones.
-            - rule: >-
-                self.apiVersion.endsWith('/v1alpha1') || has(self.status) || !has(self.spec.tls)
-                || has(self.spec.tls.mode) || has(self.spec.tls.client) || has(self.spec.tls.clientSecretName)
-                || has(self.spec.tls.managed) || has(self.spec.tls.issuerRef)
-              fieldPath: .spec.tls
-              message: tls needs both client and peer, or managed. For a cluster without TLS, remove the section
           properties:
             apiVersion: {type: string}
             kind: {type: string}
@@ -128,8 +120,7 @@ spec:
                   maximum: 16
                   description: >-
                     Number of read replicas, which never vote. They are part of the client Service, serve reads and
-                    watches themselves, and forward writes. The default is 0. After the first reader, the cluster can't
-                    roll back to version 0.1.0.
+                    watches themselves, and forward writes. The default is 0.
                 version:
                   type: string
                   maxLength: 200
@@ -157,20 +148,14 @@ spec:
                         if the tag is latest.
                     tag:
                       type: string
-                      maxLength: 128
-                      pattern: '^[A-Za-z0-9_][A-Za-z0-9_.-]*$'
-                      description: Deprecated. Use spec.version.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use spec.version"}]
                     digest:
                       type: string
-                      maxLength: 128
-                      pattern: '^sha256:[0-9a-f]{64}$'
-                      description: Deprecated. Add the digest to spec.version.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Add the digest to spec.version"}]
                     pullSecrets:
                       type: array
-                      maxItems: 8
-                      description: Deprecated. Use spec.imagePullSecrets.
-                      x-kubernetes-list-type: set
-                      items: {type: string, minLength: 1, maxLength: 253}
+                      items: {type: string}
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use spec.imagePullSecrets"}]
                 imagePullSecrets:
                   type: array
                   maxItems: 8
@@ -240,8 +225,7 @@ spec:
                       maxProperties: 16
                       description: >-
                         What a node must have free to run a member, such as 500m of cpu and 1Gi of memory. The default
-                        is 100m and 256Mi, unless limits or a LimitRange name the resource. Clusters that version 0.1.0
-                        created request nothing by default.
+                        is 100m and 256Mi, unless limits or a LimitRange name the resource.
                       additionalProperties:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
@@ -275,7 +259,7 @@ spec:
                           maxProperties: 32
                           description: Labels to add to the pods.
                           additionalProperties: {type: string, maxLength: 63}
-                          x-kubernetes-validations: &label-rules
+                          x-kubernetes-validations:
                             - rule: >-
                                 self.all(k, !k.startsWith('kvcluster.dev/') && !k.startsWith('app.kubernetes.io/'))
                               message: labels under kvcluster.dev/ and app.kubernetes.io/ are reserved for the operator
@@ -284,7 +268,7 @@ spec:
                           maxProperties: 32
                           description: Annotations to add to the pods.
                           additionalProperties: {type: string, maxLength: 4096}
-                          x-kubernetes-validations: &annotation-rules
+                          x-kubernetes-validations:
                             - rule: self.all(k, !k.startsWith('kvcluster.dev/'))
                               message: annotations under kvcluster.dev/ are reserved for the operator
                     spec:
@@ -388,7 +372,7 @@ spec:
                           type: array
                           maxItems: 32
                           description: Taints of nodes that members tolerate. By default, they tolerate none.
-                          items: &toleration
+                          items:
                             type: object
                             properties:
                               key:
@@ -425,8 +409,8 @@ spec:
                           maxItems: 8
                           description: >-
                             How to spread members over zones or other groups of nodes, as in a Pod. By default, they
-                            prefer different zones, unless antiAffinity is None or version 0.1.0 created the cluster.
-                          items: &spread-constraint
+                            prefer different zones, unless antiAffinity is None.
+                          items:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                             required: [maxSkew, topologyKey, whenUnsatisfiable]
@@ -460,39 +444,42 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                     labels:
                       type: object
-                      maxProperties: 32
-                      description: Deprecated. Use podTemplate.metadata.labels.
-                      additionalProperties: {type: string, maxLength: 63}
-                      x-kubernetes-validations: *label-rules
+                      additionalProperties: {type: string}
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use podTemplate.metadata.labels"}]
                     annotations:
                       type: object
-                      maxProperties: 32
-                      description: Deprecated. Use podTemplate.metadata.annotations.
-                      additionalProperties: {type: string, maxLength: 4096}
-                      x-kubernetes-validations: *annotation-rules
+                      additionalProperties: {type: string}
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use podTemplate.metadata.annotations"}]
                     nodeSelector:
                       type: object
-                      maxProperties: 32
-                      description: Deprecated. Use podTemplate.spec.nodeSelector.
-                      additionalProperties: {type: string, maxLength: 63}
+                      additionalProperties: {type: string}
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use podTemplate.spec.nodeSelector"}]
                     tolerations:
                       type: array
-                      maxItems: 32
-                      description: Deprecated. Use podTemplate.spec.tolerations.
-                      items: *toleration
+                      items: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use podTemplate.spec.tolerations"}]
                     affinity:
                       type: object
-                      description: Deprecated. Use podTemplate.spec.affinity.
                       x-kubernetes-preserve-unknown-fields: true
+                      # The API server excuses a stored value from the rule only if the schema reaches its lists.
+                      properties:
+                        nodeAffinity:
+                          type: object
+                          properties:
+                            preferredDuringSchedulingIgnoredDuringExecution: &terms
+                              type: array
+                              items: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                            requiredDuringSchedulingIgnoredDuringExecution: {type: object, additionalProperties: *terms}
+                        podAffinity: {type: object, additionalProperties: *terms}
+                        podAntiAffinity: {type: object, additionalProperties: *terms}
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use podTemplate.spec.affinity"}]
                     topologySpreadConstraints:
                       type: array
-                      maxItems: 8
-                      description: Deprecated. Use podTemplate.spec.topologySpreadConstraints.
-                      items: *spread-constraint
+                      items: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use podTemplate.spec.topologySpreadConstraints"}]
                     priorityClassName:
                       type: string
-                      maxLength: 253
-                      description: Deprecated. Use podTemplate.spec.priorityClassName.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use podTemplate.spec.priorityClassName"}]
                 commonMetadata:
                   type: object
                   description: >-
@@ -560,19 +547,11 @@ spec:
                       message: >-
                         config.electionTimeoutMilliseconds (default 1000) must be at least 5 times
                         config.heartbeatIntervalMilliseconds (default 100)
-                    # CEL can't multiply durations. The operator checks a mix of old and new names.
-                    - rule: >-
-                        has(self.electionTimeoutMilliseconds) || has(self.heartbeatIntervalMilliseconds)
-                        || [duration(has(self.heartbeatInterval) ? self.heartbeatInterval : '100ms')].all(h,
-                        duration(has(self.electionTimeout) ? self.electionTimeout : '1s') >= h + h + h + h + h)
-                      message: >-
-                        config.electionTimeout (default 1s) must be at least 5 times config.heartbeatInterval
-                        (default 100ms)
                   properties:
                     quota:
                       description: >-
                         How much data the cluster can hold before it refuses writes, such as 4Gi. The default is a third
-                        of the volume, and at most 8Gi; in clusters that version 0.1.0 created, it is 2Gi.
+                        of the volume, and at most 8Gi.
                         It must not exceed storage.size. Use at most a third of storage.size, because a member that falls
                         behind needs room for a snapshot.
                       maxLength: 32
@@ -614,14 +593,6 @@ spec:
                       x-kubernetes-validations:
                         - rule: '!has(self.retentionSeconds) || !has(self.retentionRevisions)'
                           message: config.autoCompaction takes retentionSeconds or retentionRevisions, not both
-                        - rule: has(self.mode) == has(self.retention)
-                          message: config.autoCompaction needs both mode and retention, or neither
-                        - rule: >-
-                            !has(self.mode) || !has(self.retention) || (self.mode == 'Revision'
-                            ? self.retention.matches('^[0-9]+$') : self.retention.matches('^([0-9]+(ms|s|m|h))+$'))
-                          message: >-
-                            config.autoCompaction.retention must be a number for mode Revision, and a duration such as
-                            1h for mode Periodic
                       properties:
                         retentionSeconds:
                           type: integer
@@ -635,18 +606,14 @@ spec:
                           description: How many revisions to keep, such as 10000.
                         mode:
                           type: string
-                          enum: [Periodic, Revision]
-                          description: Deprecated. Use retentionSeconds or retentionRevisions.
+                          x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use retentionSeconds or retentionRevisions"}]
                         retention:
                           type: string
-                          minLength: 1
-                          maxLength: 16
-                          description: Deprecated. Use retentionSeconds or retentionRevisions.
+                          x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use retentionSeconds or retentionRevisions"}]
                     quotaCompaction:
                       type: object
                       description: >-
-                        Members compact the oldest revisions when the quota nears. This is on by default, except in
-                        clusters that version 0.1.0 created.
+                        Members compact the oldest revisions when the quota nears. This is on by default.
                       properties:
                         enabled:
                           type: boolean
@@ -672,35 +639,20 @@ spec:
                       enum: [debug, info, warn, error]
                       description: The least severe messages that members log. The default is info.
                     quotaBytes:
-                      description: Deprecated. Use quota.
-                      maxLength: 32
-                      anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
-                      x-kubernetes-validations:
-                        - rule: isQuantity(string(self))
-                          message: config.quotaBytes must be a quantity such as 2Gi
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use quota"}]
                     heartbeatInterval:
                       type: string
-                      maxLength: 16
-                      pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
-                      description: Deprecated. Use heartbeatIntervalMilliseconds.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use heartbeatIntervalMilliseconds"}]
                     electionTimeout:
                       type: string
-                      maxLength: 16
-                      pattern: '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$'
-                      description: Deprecated. Use electionTimeoutMilliseconds.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use electionTimeoutMilliseconds"}]
                     snapshotEntries:
                       type: integer
-                      format: int64
-                      minimum: 100
-                      maximum: 10000000
-                      description: Deprecated. Use logCompactionEntries.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use logCompactionEntries"}]
                     maxRequestBytes:
                       type: integer
-                      format: int64
-                      minimum: 1024
-                      maximum: 134217728
-                      description: Deprecated. Use maxRequestSize.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use maxRequestSize"}]
                 quotas:
                   type: array
                   maxItems: 256
@@ -749,25 +701,14 @@ spec:
                     and ca.crt. Without this section, clients connect without encryption. Members use a renewed
                     certificate without a restart. You can add, change or remove the section in a running cluster.
                   x-kubernetes-validations:
-                    - rule: >-
-                        !(has(self.issuerRef) || (has(self.managed) && self.managed)) || !(has(self.client)
-                        || has(self.operator) || has(self.clientSecretName) || has(self.peerHostName)
-                        || (has(self.mode) && self.mode == 'Disabled'))
-                      message: tls.managed and tls.issuerRef take no Secrets and no tls.mode. Remove one or the other
+                    - rule: has(self.managed) || has(self.issuerRef) || has(self.client) || has(self.peer)
+                      message: tls needs both client and peer, or managed. For a cluster without TLS, remove the section
+                    - rule: "!(has(self.issuerRef) || (has(self.managed) && self.managed)) || !(has(self.client) || has(self.operator))"
+                      message: tls.managed and tls.issuerRef take no Secrets. Remove one or the other
                     - rule: "!has(self.issuerRef) || !has(self.managed) || self.managed"
                       message: tls.issuerRef needs tls.managed to be true or absent
                     - rule: has(self.client) == has(self.peer)
                       message: tls needs both client and peer
-                    - rule: >-
-                        !has(self.mode) || self.mode != 'Disabled' || !(has(self.client) || has(self.peer)
-                        || has(self.operator) || has(self.clientSecretName) || has(self.peerSecretName)
-                        || has(self.operatorSecretName) || has(self.peerHostName))
-                      message: tls.mode Disabled takes no Secrets. To use TLS, remove tls.mode
-                    - rule: >-
-                        has(self.client) || (has(self.clientSecretName) && has(self.peerSecretName))
-                        || !(has(self.clientSecretName) || has(self.peerSecretName) || has(self.operatorSecretName)
-                        || (has(self.mode) && self.mode == 'Secret'))
-                      message: tls needs both clientSecretName and peerSecretName, or client and peer
                   properties:
                     managed:
                       type: boolean
@@ -852,28 +793,19 @@ spec:
                         to protect the data. With managed certificates and spec.auth, a password is always enough.
                     mode:
                       type: string
-                      enum: [Disabled, Secret]
-                      description: Deprecated. TLS is on if this section names Secrets.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Remove it. For a cluster without TLS, remove spec.tls"}]
                     clientSecretName:
                       type: string
-                      minLength: 1
-                      maxLength: 253
-                      description: Deprecated. Use client.secretName.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use client.secretName"}]
                     peerSecretName:
                       type: string
-                      minLength: 1
-                      maxLength: 253
-                      description: Deprecated. Use peer.secretName.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use peer.secretName"}]
                     peerHostName:
                       type: string
-                      minLength: 1
-                      maxLength: 253
-                      description: Deprecated. Use peer.hostName.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use peer.hostName"}]
                     operatorSecretName:
                       type: string
-                      minLength: 1
-                      maxLength: 253
-                      description: Deprecated. Use operator.secretName.
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use operator.secretName"}]
                 auth:
                   type: object
                   description: >-
@@ -1838,12 +1770,7 @@ spec:
                         can mount that volume. The minimum is 300. By default, the operator waits without a limit.
                     lostNodeTimeout:
                       type: string
-                      maxLength: 16
-                      pattern: '^([0-9]+(s|m|h))+$'
-                      description: Deprecated. Use lostNodeTimeoutSeconds.
-                      x-kubernetes-validations:
-                        - rule: duration(self) >= duration('5m')
-                          message: repair.lostNodeTimeout must be at least 5m
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use lostNodeTimeoutSeconds"}]
                 upgrade:
                   type: object
                   description: What the operator does when the members' image changes.
@@ -2206,7 +2133,6 @@ spec:
                       description: ID of the member that is changed, in hexadecimal.
                     step: {type: string, description: The step that the operator is taking.}
                     startTime: {type: string, format: date-time, description: When the change began.}
-                    startedAt: {type: string, format: date-time, description: Old name of startTime.}
                     deadline:
                       type: string
                       format: date-time
@@ -2301,7 +2227,7 @@ spec:
                           reason:
                             type: string
                             description: >-
-                              Unchecked if version 0.2.0 has archived them and they lead to no snapshot, or OtherKey if the
+                              Unchecked if their files have no proof and lead to no snapshot, or OtherKey if the
                               archiver's keys don't decrypt them.
                     proofError:
                       type: string
@@ -2453,12 +2379,8 @@ spec:
                         description: >-
                           When the condition's status last changed. For Available, only changes from and to True
                           count.
-    # Objects are still stored in this version, so that `helm rollback` to 0.1.0 works.
+    # Not served. Objects may still be stored in this version, and a rollback stores them in it again.
     - name: v1alpha1
-      served: true
-      storage: true
-      deprecated: true
-      deprecationWarning: kvcluster.dev/v1alpha1 is deprecated; use v1beta1, where some fields have other names
-      subresources: *subresources
-      additionalPrinterColumns: *columns
+      served: false
+      storage: false
       schema: *schema

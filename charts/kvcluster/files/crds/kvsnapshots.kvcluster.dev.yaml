@@ -15,15 +15,14 @@ spec:
     singular: kvsnapshot
     shortNames: [kvs]
     categories: [kv]
-  # Both versions have one schema, as in the CRD of KVClusters, which says why.
   conversion: {strategy: None}
   versions:
     - name: v1beta1
       served: true
-      storage: false
-      subresources: &subresources
+      storage: true
+      subresources:
         status: {}
-      additionalPrinterColumns: &columns
+      additionalPrinterColumns:
         - {name: Cluster, type: string, jsonPath: .spec.clusterRef.name}
         - {name: Phase, type: string, jsonPath: .status.phase}
         - {name: Revision, type: integer, jsonPath: .status.artifact.revision}
@@ -271,8 +270,8 @@ spec:
                 job: {type: string, description: Name of the Job that takes the snapshot.}
                 startTime: {type: string, format: date-time, description: When the operator first saw the Job.}
                 completionTime: {type: string, format: date-time, description: When the snapshot succeeded or failed.}
-                startedAt: {type: string, format: date-time, description: Old name of startTime.}
-                completedAt: {type: string, format: date-time, description: Old name of completionTime.}
+                startedAt: {type: string, format: date-time, description: Renamed to startTime.}
+                completedAt: {type: string, format: date-time, description: Renamed to completionTime.}
                 message:
                   type: string
                   maxLength: 1024
@@ -327,12 +326,8 @@ spec:
                         type: string
                         format: date-time
                         description: When the condition's status last changed.
-    # Objects are still stored in this version, so that `helm rollback` to 0.1.0 works.
+    # Not served. Objects may still be stored in this version, and a rollback stores them in it again.
     - name: v1alpha1
-      served: true
-      storage: true
-      deprecated: true
-      deprecationWarning: kvcluster.dev/v1alpha1 is deprecated; use v1beta1
-      subresources: *subresources
-      additionalPrinterColumns: *columns
+      served: false
+      storage: false
       schema: *schema

@@ -185,11 +185,7 @@ def _requeue_after_s(context: Context, decision: Decision) -> float:
 def context_of(
     asked: ClusterSpec, observed: Observed, now_s: float, attempts: Attempts | None = None
 ) -> Context:
-    """The input of all lanes. ``now_s`` is wall-clock time in seconds since the epoch.
-
-    Raises:
-        SpecError: the spec contradicts what exists.
-    """
+    """The input of all lanes. ``now_s`` is wall-clock time in seconds since the epoch."""
     spec = effective_spec(asked, observed, now_s)
     observed = replace(observed, status=corrected_status(spec, observed, now_s))
     view = view_of(observed)

@@ -41,7 +41,7 @@ def wanted_workload(
     source, sha256 = restore_source(spec, observed)
     # Use the operator's current agent image: the cluster's original one may lack commands and fixes.
     pod_images = replace(images, agent=observed.default_images.agent)
-    starts_together = initial_state == STATE_NEW and past.starts_together(spec, pod_images)
+    starts_together = initial_state == STATE_NEW and past.starts_together(spec)
     first_replicas = spec.replicas if starts_together else past.initial_replicas(observed, view)
     inputs = WorkloadInputs(
         cluster=observed.name,

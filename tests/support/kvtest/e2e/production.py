@@ -17,9 +17,11 @@ from kvtools.stores import Key
 _TIMEOUT_S = 600
 
 
-def install_production(kubernetes: Kubernetes, bucket: JsonObject, folder: Path, **storage: str) -> None:
+def install_production(
+    kubernetes: Kubernetes, bucket: JsonObject, folder: Path, checkout: Path = ROOT, **storage: str
+) -> None:
     """Follow the guide, with another bucket."""
-    cluster, user = yaml.safe_load_all((ROOT / "docs/examples/production.yaml").read_text())
+    cluster, user = yaml.safe_load_all((checkout / "docs/examples/production.yaml").read_text())
     place = {name: bucket[name] for name in ("bucket", "endpoint", "region", "addressingStyle")}
     cluster["spec"]["backup"]["target"]["s3"] |= place
     cluster["spec"]["storage"] |= storage

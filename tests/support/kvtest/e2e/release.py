@@ -55,7 +55,7 @@ class Release:
         self._helm("uninstall", NAME, "--ignore-not-found", "--wait")
 
     def remove(self) -> None:
-        """Uninstall, and delete the Lease too: it tells an upgraded installation from a new one."""
+        """Uninstall, and leave nothing for the next operator to take over."""
         self.uninstall()
         eventually("no operator runs", lambda: not self.kubernetes.list("pods", OPERATOR_SELECTOR), 120)
         self.kubernetes.kubectl("delete", "lease", LEASE, "--ignore-not-found")
@@ -63,6 +63,12 @@ class Release:
     def upgrade(self, *settings: str) -> None:
         former = self.holder()
         self.install(*settings)
+        eventually("a new operator leads", lambda: self.is_led() and self.holder() != former, 120)
+
+    def roll_back(self) -> None:
+        former = self.holder()
+        self._helm("rollback", NAME, "--wait", "--timeout", "120s")
+        self.wait_rolled_out()
         eventually("a new operator leads", lambda: self.is_led() and self.holder() != former, 120)
 
     def operators(self) -> list[str]:

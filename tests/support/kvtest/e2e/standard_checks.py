@@ -1,10 +1,6 @@
 """What Kubernetes' own tools expect of a healthy cluster."""
 
-import os
-
 from kvtest.e2e.kubernetes import Kubernetes, eventually
-
-_OPERATORS = Kubernetes(namespace="kvcluster-system"), "app.kubernetes.io/name=kvoperator"
 
 
 def assert_kubernetes_agrees(kubernetes: Kubernetes, cluster: str, timeout_s: float = 90) -> None:
@@ -24,7 +20,7 @@ def assert_kubernetes_agrees(kubernetes: Kubernetes, cluster: str, timeout_s: fl
             status, metadata = workload["status"], workload["metadata"]
             updated, wanted = status.get("updatedReplicas", 0), workload["spec"]["replicas"]
             is_updated = status.get("observedGeneration") == metadata["generation"] and updated == wanted
-            if not is_updated and _runs_present_operator():
+            if not is_updated:
                 found.append(f"StatefulSet {metadata['name']} has {updated} of {wanted} updated pods")
         return found
 
@@ -38,10 +34,3 @@ def assert_kubernetes_agrees(kubernetes: Kubernetes, cluster: str, timeout_s: fl
         eventually(f"Kubernetes finds {cluster} healthy", agrees, timeout_s)
     except AssertionError as error:
         raise AssertionError(f"{error}: {'; '.join(last)}") from None
-
-
-def _runs_present_operator() -> bool:
-    """Operators up to 0.8.0 don't label pods as updated."""
-    namespace, selector = _OPERATORS
-    images = {pod["spec"]["containers"][0]["image"] for pod in namespace.list("pods", selector)}
-    return images == {os.environ["E2E_OPERATOR_IMAGE"]}

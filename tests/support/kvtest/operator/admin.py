@@ -224,7 +224,7 @@ class Administrator:
         return f"sets storage to {storage}"
 
     def _change_version(self) -> str:
-        version = self.random.choice(["1", "2", "0.2.0", CRASHING_VERSION])
+        version = self.random.choice(["1", "2", "0.10.0", CRASHING_VERSION])
         self.world.change_spec({"version": version})
         return f"sets version to {version}"
 

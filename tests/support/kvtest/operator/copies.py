@@ -43,7 +43,7 @@ def become_copy(
 ) -> None:
     """Every object gets a new uid and loses its owners.
 
-    Operators of version 0.1.0 wrote no homes, and the first of them no identity either.
+    Some backup tools also drop annotations, such as the homes or the identity.
     """
     backup = [(kind, one) for kind in _KINDS for one in world.kube.all(kind, NAMESPACE)]
     for kind, one in backup:

@@ -1,4 +1,4 @@
-"""A KVCluster's spec with most of its fields. Version 0.1.0 made a cluster with the same values."""
+"""A KVCluster's spec with most of its fields."""
 
 from typing import Any, Final
 
@@ -6,7 +6,7 @@ __all__ = ["FULL_SPEC"]
 
 FULL_SPEC: Final[dict[str, Any]] = {
     "replicas": 3,
-    "version": "0.1.0",
+    "version": "0.10.0",
     "image": {"repository": "example.org/node", "pullPolicy": "Always"},
     "imagePullSecrets": [{"name": "pull"}],
     "storage": {"size": "1Gi", "storageClassName": "fast"},

@@ -92,7 +92,7 @@ def grow_claim(world: World, claim: Manifest, size: str) -> None:
 
 
 def forget_storage(world: World) -> None:
-    """Leave the status as an operator before 0.5.0 wrote it."""
+    """Lose the part of the status that describes the storage."""
     world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["status"].pop("storage"))
 
 

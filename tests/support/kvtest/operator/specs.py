@@ -10,8 +10,8 @@ from kvoperator.model.status import Images, PreviousStatus
 __all__ = ["settled_spec"]
 
 
-def settled_spec(spec: Mapping[str, object], cluster: str = "") -> EffectiveSpec:
-    """The settings that apply while no change is under way, with the defaults of the first release."""
+def settled_spec(spec: Mapping[str, object], cluster: str = "demo") -> EffectiveSpec:
+    """The settings that apply while no change is under way."""
     images = Images(node="node:1", agent="operator:1")
     observed = Observed(
         name=cluster,

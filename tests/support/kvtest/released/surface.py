@@ -207,6 +207,8 @@ def _fields(schema: dict, path: str) -> Iterator[str]:
     schema = schema.get("items", schema)
     yield from (f"{path} = {value}" for value in schema.get("enum", ()))
     for name, field in schema.get("properties", {}).items():
+        if field.get("x-kubernetes-validations", [{}])[0].get("rule") == "false":
+            continue  # a CRD lists it only to refuse it
         yield f"{path}.{name}"
         yield from _fields(field, f"{path}.{name}")
 

@@ -121,7 +121,7 @@ def previous_status(context: Context, archiver: Archiver | None) -> Mapping[str,
 def changes(context: Context, live: ObservedArchiver) -> Iterator[Change[Action]]:
     """The changes that the archiver's objects need, the most urgent first."""
     if context.spec.backup is None:
-        for obj in (live.workload, live.policy):  # the roles of 0.8.0 can't delete the Service
+        for obj in (live.workload, live.policy):  # the Service selects no pod then, and goes with the cluster
             if obj is not None and is_own(context, obj):
                 yield from deletion(obj, "spec.backup was removed")
         return

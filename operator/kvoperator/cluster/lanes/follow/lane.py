@@ -74,7 +74,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.Action]:
 
 async def _has_lost_status(context: Context, tools: Tools) -> bool:
     """Whether the members follow or were promoted, but the status that said so is lost."""
-    # Version 0.2.0 didn't annotate a standby's claims. So any adopted claim, which is older than its
+    # A restore of volumes may drop their annotations. So any adopted claim, which is older than its
     # StatefulSet, may be a standby's too.
     may_follow = any(
         claim.has_followed or template_of(claim, context.observed) == "former" for claim in context.own_claims
@@ -82,7 +82,7 @@ async def _has_lost_status(context: Context, tools: Tools) -> bool:
     if plan.previous_status(context) or not may_follow:
         return False
     report = await _ask_members(context, tools)
-    return report is not None and report.stage not in (Stage.NONE, Stage.UNSUPPORTED)
+    return report is not None and report.stage is not Stage.NONE
 
 
 async def _observe(context: Context, tools: Tools) -> plan.ObservedFollower:

@@ -140,7 +140,7 @@ def _why_no_follower(context: Context, report: FollowReport | None) -> str:
         return "the cluster was promoted"
     if report is None:
         return ""
-    if report.stage is Stage.UNSUPPORTED or report.has_own_data:
+    if report.has_own_data:
         return "the cluster can't follow"
     return "spec.follow was removed" if context.spec.follow is None and report.stage is Stage.NONE else ""
 

@@ -56,7 +56,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
         existing = IssuerObjects(is_installed=False)
     if problem and tools.consent.is_enforced:
         return refuse_issuer(context, existing, problem)
-    return with_consent_warning(context, plan_issuer(context, existing, has_consent=not problem), problem)
+    return with_consent_warning(context, plan_issuer(context, existing), problem)
 
 
 async def _read(kube: KubeReader, namespace: str, cluster: str, wanted_names: Sequence[str]) -> IssuerObjects:

@@ -19,7 +19,6 @@ from kvoperator.manifests.metadata import Manifest, drift, is_owned_by
 from kvoperator.model import names
 from kvoperator.model.common_metadata import recorded_in
 from kvoperator.model.conditions import ConditionType, Reason
-from kvoperator.model.names import HAD_CONSENT
 from kvoperator.model.status import from_timestamp
 
 __all__ = [
@@ -66,13 +65,9 @@ class IssuerObjects:
     """The cluster's Certificates of issuers that the spec no longer names."""
 
 
-def plan_issuer(context: Context, existing: IssuerObjects, *, has_consent: bool) -> Proposal[Action]:
+def plan_issuer(context: Context, existing: IssuerObjects) -> Proposal[Action]:
     """Delete unused Certificates, apply the wanted ones, and then report whether they are issued."""
     wanted = certificates(context.spec, context.observed)
-    if has_consent:  # `withdrawal` deletes Certificates with this annotation if the consent ends
-        for manifest in wanted:
-            manifest["metadata"].setdefault("annotations", {})[HAD_CONSENT] = "true"
-
     report = partial(_proposal, context)
 
     if changes := list(_deletions(context, existing)):
@@ -98,9 +93,7 @@ def plan_issuer(context: Context, existing: IssuerObjects, *, has_consent: bool)
 
 def refuse_issuer(context: Context, existing: IssuerObjects, problem: str) -> Proposal[Action]:
     """Change nothing, because the issuer lacks consent. Report what that means for renewals."""
-    if existing.certificates:
-        problem += ". The cluster's Certificates are renewed until you delete them"
-    elif existing.secrets:
+    if existing.certificates or existing.secrets:
         problem += ". Until then, the certificates aren't renewed, and the cluster stops when they expire"
     condition = context.condition(ConditionType.ISSUER_READY, False, Reason.ISSUER_NOT_ALLOWED, problem)
     return Proposal(conditions=(condition,))

@@ -12,7 +12,6 @@ from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES
 from kvoperator.errors import KubeError
 from kvoperator.model import names
 from kvoperator.model.conditions import ConditionType
-from kvoperator.model.names import HAD_CONSENT
 from kvoperator.model.tls import IssuerRef
 
 __all__ = ["end_renewals"]
@@ -35,10 +34,7 @@ async def end_renewals(tools: Tools, cluster: Manifest) -> bool:
     try:
         for certificate in await tools.kube.list(CERTIFICATES, namespace, labels=labels):
             name, uid = certificate["metadata"]["name"], certificate["metadata"]["uid"]
-            had_consent = HAD_CONSENT in (certificate["metadata"].get("annotations") or ())
-            if had_consent and tools.consent.issuer_problem(
-                namespace, IssuerRef(**certificate["spec"]["issuerRef"])
-            ):
+            if tools.consent.issuer_problem(namespace, IssuerRef(**certificate["spec"]["issuerRef"])):
                 await tools.guard.confirm()
                 logger.warning("deleting Certificate %s/%s: its issuer has lost its consent", namespace, name)
                 await tools.kube.delete(CERTIFICATES, namespace, name, uid=uid, keeps_dependents=True)

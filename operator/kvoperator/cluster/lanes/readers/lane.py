@@ -14,7 +14,6 @@ from kvoperator.clients.kube import CLAIMS, PODS, SECRETS
 from kvoperator.cluster.act import act_on_cluster, healthy_endpoints
 from kvoperator.cluster.inspection.checks import CertificateUse, check
 from kvoperator.cluster.lanes.readers.plan import Action, AddReader, Readers
-from kvoperator.cluster.lanes.readers.refusals import refusal_text
 from kvoperator.cluster.lanes.readers.report import Warnings, readers_condition, readers_status
 from kvoperator.cluster.lanes.single_pod import Apply, Delete
 from kvoperator.cluster.lanes.single_pod_requests import apply_or_delete, recent_warnings
@@ -22,7 +21,7 @@ from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import START_S, Context
 from kvoperator.cluster.plan.facts.mode import Mode
-from kvoperator.errors import KubeRefusedError, MemberRefusedError, MemberTooOldError
+from kvoperator.errors import KubeRefusedError, MemberRefusedError
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_ADDED_AT, ANNOTATION_REFUSAL
@@ -32,8 +31,7 @@ from kvoperator.model.status import to_timestamp
 __all__ = ["LANE"]
 
 _POLL_INTERVAL_S: Final = 2.0
-"""Used while the readers aren't ready. No watch reports the member list, or the end of a delay."""
-_ROLLBACK_WINDOW_POLL_S: Final = 15.0
+"""Used while the readers aren't ready. No watch reports the member list."""
 """Used while the members refuse the first reader so that an upgrade can still be rolled back. That lasts
 minutes, and each poll may cost a member a password check.
 """
@@ -47,16 +45,11 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     warnings = await _warnings(readers, tools)
     condition = readers_condition(readers, warnings, work=changes[0].description if changes else "")
     is_idle = condition.status == "True" or context.mode is Mode.HIBERNATED or context.spec.is_paused
-    pause_s = (
-        _ROLLBACK_WINDOW_POLL_S
-        if condition.reason == Reason.READERS_AWAIT_ROLLBACK_WINDOW
-        else _POLL_INTERVAL_S
-    )
     return Proposal(
         changes=changes,
         conditions=(condition,),
         sections={"readers": readers_status(readers, warnings)},
-        requeue_after_s=inf if is_idle else pause_s,
+        requeue_after_s=inf if is_idle else _POLL_INTERVAL_S,
     )
 
 
@@ -121,8 +114,8 @@ async def _add(action: AddReader, context: Context, tools: Tools) -> Sequence[Ev
     try:
         member_id = await members.add_reader(healthy_endpoints(context), action.peer_url)
         events = [Event(reason="ReaderAdded", message=f"added {action.pod_name} ({member_id:x}) as a reader")]
-    except (MemberRefusedError, MemberTooOldError) as error:
-        refusal = refusal_text(error, action, context)
+    except MemberRefusedError as error:
+        refusal = str(error)
     old_refusal = observed.readers.refusals.get(action.pod_name, "")
     annotations = {ANNOTATION_REFUSAL: refusal or None} if refusal != old_refusal else {}
     (pod,) = (reader for reader in observed.readers.pods.values() if reader.name == action.pod_name)

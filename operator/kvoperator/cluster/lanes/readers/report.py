@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from kvoperator.cluster.lanes.readers.plan import Readers
-from kvoperator.cluster.lanes.readers.refusals import read_refusal
 from kvoperator.cluster.plan.decision import START_S
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.network import network_hint
@@ -93,7 +92,7 @@ def _why_not_serving(readers: Readers, ordinal: int, warnings: Warnings) -> tupl
         return Reason.READERS_WAITING, "waiting for a quorum of voters"
     is_member = any(n == ordinal for n, _ in readers.members)
     if not is_member and (refusal := context.observed.readers.refusals.get(pod.name)):
-        return read_refusal(refusal)
+        return Reason.READERS_REFUSED, refusal
     if not pod.is_running:
         # A new pod may start before its predecessor's member is removed. It then exits, and is replaced.
         is_too_early = pod.has_given_up and context.now_s - max(pod.created_s, pod.placed_s or 0) < START_S

@@ -165,8 +165,7 @@ def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Deci
     # An unbound claim may still get data, for example from a backup that is being restored.
     is_unbound = all(claim.phase == "Pending" and claim.cluster_id is None for claim in leftover_claims)
     what = f"PVCs that are not bound to a volume: {claims}" if is_unbound else f"data in {claims}"
-    # Operators of version 0.1.0 didn't record a claim's home (its namespace and cluster), so these may be
-    # copies.
+    # Without a recorded home (their namespace and cluster), these claims may be copies.
     may_be_copied = not is_unbound and all(
         context.volume(claim).home is Home.UNKNOWN for claim in leftover_claims
     )

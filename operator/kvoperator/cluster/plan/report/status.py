@@ -124,28 +124,28 @@ def _version(observed: Observed) -> str:
     return ", ".join(oldest_first({version_of(pod.image) for pod in observed.pods if pod.image}))
 
 
-def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterStatus:
-    """The previous status with the spec's error in its conditions."""
+def report_invalid(observed: Observed, reason: Reason, message: str, now_s: float) -> ClusterStatus:
+    """The previous status, whose conditions say why the operator doesn't manage the cluster."""
     status, generation = observed.status, observed.generation
 
     def because_of_spec(
         kind: ConditionType, condition_status: ConditionStatus | bool, text: str
     ) -> Condition:
-        return condition(kind, condition_status, Reason.SPEC_INVALID, text, generation=generation)
+        return condition(kind, condition_status, reason, text, generation=generation)
 
     invalid = [
         because_of_spec(ConditionType.SPEC_INVALID, True, message),
         because_of_spec(ConditionType.READY, False, message),
-        _degraded_by_spec(observed, message),
+        _degraded_by_spec(observed, reason, message),
     ]
     ready = sum(pod.is_ready and not pod.is_terminating for pod in observed.pods)
     if status.member_ids and ready < quorum_of(len(status.member_ids)):
-        problem = f"too few pods are ready, and the operator starts none. Correct the spec: {message}"
+        problem = f"too few pods are ready, and the operator starts none: {message}"
         invalid.append(because_of_spec(ConditionType.AVAILABLE, False, problem))
-    elif status.reason(ConditionType.AVAILABLE) == Reason.SPEC_INVALID:
-        problem = f"the members are not checked. Correct the spec: {message}"
+    elif status.reason(ConditionType.AVAILABLE) == reason:
+        problem = f"the members are not checked: {message}"
         invalid.append(because_of_spec(ConditionType.AVAILABLE, ConditionStatus.UNKNOWN, problem))
-    before = unchecked(status.conditions, "the spec is invalid")
+    before = unchecked(status.conditions, "the spec is invalid" if reason is Reason.SPEC_INVALID else message)
     kept = [old for old in before if old.type not in {new.type for new in invalid}]
     operation = status.operation
     return ClusterStatus(
@@ -175,7 +175,7 @@ def report_invalid(observed: Observed, message: str, now_s: float) -> ClusterSta
     )
 
 
-def _degraded_by_spec(observed: Observed, problem: str) -> Condition:
+def _degraded_by_spec(observed: Observed, reason: Reason, problem: str) -> Condition:
     """The condition Degraded while the spec is invalid.
 
     A user whose cluster is full may raise the quota above the volume size, which makes the spec invalid.
@@ -187,7 +187,7 @@ def _degraded_by_spec(observed: Observed, problem: str) -> Condition:
     if any(old.reason == Reason.OUT_OF_SPACE for old in observed.status.conditions):
         message = f"at the last check, writes were refused. Correct the spec: {problem}"
         return condition(kind, True, Reason.OUT_OF_SPACE, message, generation=generation)
-    return condition(kind, True, Reason.SPEC_INVALID, problem, generation=generation)
+    return condition(kind, True, reason, problem, generation=generation)
 
 
 def _members(context: Context) -> tuple[MemberSummary, ...]:

@@ -12,7 +12,6 @@ Nothing here waits. Time is a number, and each part acts only when `step` select
 
 from kvtest.operator.world.kubelets import CRASHING_VERSION, HANGING_VERSION, on_lost_node
 from kvtest.operator.world.member_api import FakeMembers
-from kvtest.operator.world.members import OLD_IMAGES, OLDEST_IMAGE
 from kvtest.operator.world.runner import AlwaysLeading, OperatorCrashError, World
 from kvtest.operator.world.state import (
     EPOCH_S,
@@ -31,8 +30,6 @@ __all__ = [
     "HANGING_VERSION",
     "NAME",
     "NAMESPACE",
-    "OLDEST_IMAGE",
-    "OLD_IMAGES",
     "AlwaysLeading",
     "Cluster",
     "Disk",

@@ -12,6 +12,7 @@ from kvoperator.clients.member import MemberReport
 from kvoperator.errors import MemberError, MemberNotReadyError
 from kvoperator.model import names
 from kvoperator.model.observed import ClusterId, MemberId, Membership, MemberStatus, MemberView
+from kvoperator.model.upgrade import Release
 from kvtest.operator.world.state import NAME, NAMESPACE, Cluster, Member, Process
 
 if TYPE_CHECKING:
@@ -99,8 +100,9 @@ class FakeMembers:
     async def step_aside(self, endpoint: str) -> None:
         self._world.say(f"operator: step aside {endpoint}")
 
-    async def feature_level(self, endpoint: str) -> int | None:
-        return None if self._world.cluster is None else self._world.cluster.feature_level
+    async def release(self, endpoint: str) -> Release | None:
+        cluster = self._world.cluster
+        return None if cluster is None else Release(cluster.version, cluster.feature_level)
 
     def _agree(self, endpoints: Sequence[str], what: str) -> Cluster:
         """Commit an entry for a change, or fail as without a quorum. Return the state to change."""

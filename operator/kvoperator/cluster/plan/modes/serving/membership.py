@@ -59,7 +59,7 @@ def start_missing_pods(context: Context) -> Decision | None:
     """Start a pod for every member, even without a quorum: the quorum may need these pods."""
     workload, operation = context.observed.workload, context.operation
     if context.mode is Mode.FOUNDING and workload is not None and workload.replicas > 0:
-        # Bootstrap needs only pod 0. With an older image, other pods would fail on the bootstrap template.
+        # Bootstrap needs only pod 0. In a restore, other pods would fail on the bootstrap template.
         return None
     needed = (
         _pod_count_from_status(context)

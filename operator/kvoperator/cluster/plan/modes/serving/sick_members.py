@@ -71,7 +71,7 @@ def _may_restart(context: Context, pod: ObservedPod) -> bool:
 def _is_restart_due(context: Context, pod: ObservedPod, ailment: Ailment) -> bool:
     """The pause between two restarts doubles, even if the member has served in between."""
     has_refused = ailment.can_step_aside and pod.name in context.attempts.failed_to_step_aside
-    wait_s = _EARLY_RESTART_S if ailment.keeps_clients or has_refused else _RESTART_AFTER_S
+    wait_s = _EARLY_RESTART_S if has_refused else _RESTART_AFTER_S
     pause_s = min(int(max(wait_s, START_S)) << earlier_restarts(context, pod), _MAX_PAUSE_S)
     # The label outlasts a node's reboot, after which the member deserves a new chance.
     sick_for_s = min(drained_for_s(context, pod), context.now_s - pod.started_s)

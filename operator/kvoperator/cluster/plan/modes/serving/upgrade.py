@@ -159,7 +159,6 @@ def _check_version(context: Context, upgrade: Upgrade) -> Decision | None:
         message = f"{_upgrade_text(upgrade)} waits for the cluster's feature level"
         return wait(message, _how_to_force(context, upgrade), reason=Reason.UPGRADING)
     if problem := why_too_old(version_of(upgrade.new_image), level):
-        problem += ". To downgrade that far, restore a snapshot from before the upgrade into a new cluster"
         return _enter_phase(context, replace(upgrade, phase=UpgradePhase.REFUSED, message=problem))
     return None
 

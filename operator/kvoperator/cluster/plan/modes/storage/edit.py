@@ -1,8 +1,7 @@
 """Finds out which fields of `spec.storage` were edited, by comparing them with `status.storage`.
 
 Only an edit replaces volumes. Otherwise they may differ from the spec for good reasons: they were adopted or
-grown from outside, an admission policy chooses their class, or an earlier operator has left them as they
-were.
+grown from outside, or an admission policy chooses their class.
 """
 
 from collections.abc import Sequence

@@ -194,7 +194,7 @@ def _size_of_replacement(spec: ClusterSpec, observed: Observed, edit: StorageEdi
 def _largest_request(spec: ClusterSpec, observed: Observed, claims: Sequence[ObservedClaim]) -> int:
     """The largest storage request that has been fulfilled.
 
-    The spare's claim counts only if there is no other, because version 0.5.0 may have made it too large.
+    The spare's claim counts only if there is no other, because it may have the size of an earlier edit.
     """
     if member_sizes := [claim.granted_bytes for claim in claims if claim.ordinal < spec.replicas]:
         return max(member_sizes)
