@@ -140,6 +140,5 @@ nav:
       - docs/reference/key-files.md
       - docs/reference/audit-log-and-json.md
       - docs/reference/compatibility.md
-      - docs/reference/old-versions.md
       - CHANGELOG.md
       - CONTRIBUTING.md
