@@ -102,15 +102,15 @@ spec:
                   maxLength: 1024
                   pattern: '^[^\x00]*$'
                   description: >-
-                    Where the application keeps its keys: the Secret's entry KVCLUSTER_PREFIX. It permits nothing, and
-                    changing it copies no keys. By default, it begins as the first prefix in permissions, or else the
+                    Where the application keeps its keys: the Secret's entry KVCLUSTER_PREFIX. Changing it copies
+                    no keys. By default, it begins as the first prefix in permissions, or else the
                     grant's, and stays while any permission overlaps it.
                 permissions:
                   type: array
                   maxItems: 256
                   description: >-
-                    The keys that the user may read or write. By default, there are none; under a grant, the default
-                    is to read and write its whole prefix.
+                    The keys that the user may read or write. By default, it may read and write under prefix, unless that
+                    is empty. Under a grant, the default is to read and write the grant's whole prefix.
                   items:
                     type: object
                     required: [access]
@@ -193,7 +193,6 @@ spec:
                   default: 150
                   description: >-
                     How long the old password still works after a change, so that pods have time to see the new one.
-                    It doesn't apply if the operator has issued a client certificate, with which pods log in meanwhile.
                 anonymousCertificate:
                   type: boolean
                   description: >-

@@ -38,5 +38,4 @@ metadata: {name: orders} # CHANGE, and its prefixes too
 spec:
   clusterRef: {name: prod}
   prefix: /orders/
-  permissions: [{prefix: /orders/, access: ReadWrite}]
   quotas: [{prefix: /orders/, maxKeys: 3000000, maxBytes: 3Gi}]

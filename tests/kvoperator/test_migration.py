@@ -1,5 +1,6 @@
 """Today's operator takes over the objects that the last release has left, and leaves older clusters alone."""
 
+from base64 import b64encode
 from copy import deepcopy
 
 import pytest
@@ -54,6 +55,9 @@ async def test_a_production_cluster_is_taken_over_whole():
     assert not events(world, "type", "Warning")
     after = objects(world)
     assert after.keys() == before.keys()
+    before["secrets", NAMESPACE, "orders"]["data"] |= {
+        name: b64encode(value).decode() for name, value in (("host", b"demo.apps.svc"), ("port", b"2379"))
+    }
     for key, obj in before.items():
         for field in ("spec", "data"):
             assert after[key].get(field) == obj.get(field), key

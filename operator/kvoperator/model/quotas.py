@@ -162,7 +162,9 @@ def read_user_quotas(user: Mapping[str, Any], granted: str) -> UserQuotas:
             if permission.text("access") in ("Write", "ReadWrite")
         )
         prefixes = tuple(write.text("prefix") or "" for write in writes if write.has("prefix"))
-        quotas = replace(quotas, writable=(granted,) if granted and not spec.has("permissions") else prefixes)
+        if not spec.has("permissions") and (default := granted or spec.text("prefix")):
+            prefixes = (default,)
+        quotas = replace(quotas, writable=prefixes)
         return replace(quotas, rules=read_quotas(spec, quotas.owner))
     except SpecError as error:
         return replace(quotas, error=str(error))

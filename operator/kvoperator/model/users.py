@@ -84,6 +84,9 @@ def asked_permissions(kvuser: Mapping[str, Any]) -> Permissions:
     reader = Reader(kvuser.get("spec") or {}, "spec")
     if tenant_of(kvuser) and not reader.has("permissions"):
         return {range_of_prefix(""): "readwrite"}
+    # An empty prefix may be a template's missing value, so all keys must be asked for in `permissions`.
+    if not reader.has("permissions") and (prefix := reader.text("prefix")):
+        return {range_of_prefix(prefix): "readwrite"}
     permissions: dict[tuple[bytes, bytes], Access] = {}
     for entry in reader.sections("permissions"):
         if entry.has("prefix") == bool(entry.text("key")):

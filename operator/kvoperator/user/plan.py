@@ -1,8 +1,8 @@
 """Plans the changes that make the cluster's users and role match a KVUser.
 
 A user has only one password, and pods see an updated Secret a minute or more late. Changing the password
-directly would lock them out for that time. Unless they can log in with a certificate, a rotation therefore
-uses a second user with the same role, the stand-in.
+directly would lock them out for that time. A certificate in the Secret is no help, because many programs
+don't use it. A rotation therefore uses a second user with the same role, the stand-in.
 
 For the user "app", the stand-in "app+next" gets the new password first, and the Secret switches to that name.
 "app" keeps the old password until the grace period ends. Then it gets the new one, and the Secret switches

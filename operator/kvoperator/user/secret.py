@@ -89,7 +89,7 @@ def user_secret(
     live: Manifest | None,
     common: CommonMetadata,
 ) -> Manifest:
-    """The Secret with these values, and the same again as environment variables of etcdctl."""
+    """The Secret with these values, and the same again as a host and port, and as variables of etcdctl."""
     content = {spec.keys[name]: values[name] for name in DEFAULT_KEYS if name in values}
     content["ETCDCTL_ENDPOINTS"] = values["endpoints"]
     if "password" in values:
@@ -97,6 +97,8 @@ def user_secret(
     for variable, name in _FILES.items():
         if name in values:
             content[variable] = f"{spec.mount_path}/{spec.keys[name]}".encode()
+    content.setdefault("host", values["endpoints"].rpartition(b"/")[2].partition(b":")[0])
+    content.setdefault("port", b"%d" % names.CLIENT_PORT)
     for entry, prefix in prefixes_of(user, spec, live).items():
         content.setdefault(entry, prefix.encode())
     user_metadata = user["metadata"]

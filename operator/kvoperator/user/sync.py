@@ -93,6 +93,10 @@ class UserSync:
                 "KVUser with another spec.secret.name"
             )
             raise BlockedError(Reason.SECRET_TAKEN, message)
+        if live is None and is_new(self.user) and cluster.is_changing_tls:
+            # Many programs read their Secret only once.
+            message = f"KVCluster {cluster.name} is changing its TLS, so the Secret would soon stop working"
+            raise BlockedError(Reason.CLUSTER_NOT_READY, message)
         status = await auth_status(tools, cluster)
         old_values = values_of(live, spec)
         password = await self._password(old_values.get("password"))
@@ -115,14 +119,7 @@ class UserSync:
             knows_login = live is not None and bool(notes.applied) == spec.has_password
             async with await cluster.accounts(tools) as accounts:
                 status = await auth_status(tools, cluster, accounts)
-                notes = await self._sync_accounts(
-                    accounts,
-                    status,
-                    password,
-                    notes,
-                    has_certificate=tls.authenticates_user,
-                    knows_login=knows_login,
-                )
+                notes = await self._sync_accounts(accounts, status, password, notes, knows_login=knows_login)
         if notes.pending:
             values["username"] = spec.identity.stand_in.encode()
         secret = await self._write_secret(values, notes, live)
@@ -204,7 +201,6 @@ class UserSync:
         password: str | None,
         notes: SecretNotes,
         *,
-        has_certificate: bool,
         knows_login: bool,
     ) -> SecretNotes:
         """Make the changes that the cluster needs. Return the new notes."""
@@ -247,7 +243,7 @@ class UserSync:
             fields = {"lastPasswordReset": to_timestamp(now_s)}
             self.user = await write_status(self.tools, self.user, Reason.PASSWORD_DRIFTED, message, fields)
         until_s = notes.pending_until_s if notes.pending == digest else int(now_s) + self.spec.grace_s
-        keeps_old_password = is_rotation and not has_certificate and now_s < until_s
+        keeps_old_password = is_rotation and now_s < until_s
         changes = plan_accounts(
             self.spec,
             existing,

@@ -19,8 +19,6 @@ __all__ = ["UserTls", "user_tls"]
 @dataclass(frozen=True, slots=True)
 class UserTls:
     values: Mapping[str, bytes] = field(default_factory=dict, repr=False)
-    authenticates_user: bool = False
-    """The certificate is known to authenticate as this user, by its common name."""
     problem: str = ""
     """Why the application needs a certificate and gets none."""
 
@@ -98,6 +96,4 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
         or (now_s >= facts.renewal_s and facts.expires_s < issuer.expires_s)
     ):
         pair = issue(authority, name, now_s=now_s, lifetime_s=lifetime_s)
-    return UserTls(
-        {**values, "certificate": pair.certificate, "privateKey": pair.key}, authenticates_user=bool(name)
-    )
+    return UserTls({**values, "certificate": pair.certificate, "privateKey": pair.key})

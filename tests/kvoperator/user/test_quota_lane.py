@@ -139,3 +139,8 @@ async def test_a_standby_changes_nothing_and_names_the_rules_that_it_would_lose(
 def test_an_invalid_rule_is_named(bad: dict[str, Any]) -> None:
     with pytest.raises(SpecError, match=r"spec.quotas\[1\]"):
         parse_cluster_spec({"quotas": [rule("", 1), bad]})
+
+
+async def test_a_user_with_only_a_prefix_may_limit_it(world: World) -> None:
+    add_user(world, prefix="/shop/", permissions=None, quotas=[rule("/shop/", 5)])
+    assert await limits(world) == {"/shop/": 5}

@@ -1,5 +1,6 @@
 """A KVUser's Secret follows the cluster's scheme and authority, and the age of its certificate."""
 
+import pytest
 from kvoperator.base.certificates import (
     CLIENT,
     SERVER,
@@ -48,9 +49,6 @@ async def test_the_certificate_is_renewed_and_follows_a_new_authority() -> None:
         last = check_certificate(world)
     assert first["ca.crt"].strip() not in last["ca.crt"]
     assert world.accounts.revision == revision
-    set_secret(world, "shop", {"password": "new"})
-    await turns(world, 1)
-    assert world.accounts.accepts("shop", "new")
 
 
 async def test_the_endpoint_has_a_scheme_that_the_members_serve() -> None:
@@ -98,13 +96,43 @@ async def test_the_certificate_stays_valid_during_hibernation() -> None:
         assert check_certificate(world)["password"] == password
 
 
-async def test_an_anonymous_certificate_names_nobody_so_the_old_password_gets_its_grace() -> None:
+@pytest.mark.parametrize("is_anonymous", [False, True])
+async def test_the_old_password_gets_its_grace_whatever_the_certificate(is_anonymous: bool) -> None:
     world = await settled(1, tls={"managed": True}, auth={"managed": True})
-    add_user(world, anonymousCertificate=True)
+    add_user(world, anonymousCertificate=is_anonymous)
     await turns(world, 1)
     first = read_secret(world, "shop")
-    assert certificate_info(KeyPair(first["tls.crt"].encode(), first["tls.key"].encode())).common_name == ""
+    facts = certificate_info(KeyPair(first["tls.crt"].encode(), first["tls.key"].encode()))
+    assert facts.common_name == ("" if is_anonymous else "shop")
     set_secret(world, "shop", {"password": "new"})
-    await turns(world, 2)
-    assert read_secret(world, "shop")["tls.crt"] == first["tls.crt"]
-    assert world.accounts.accepts("shop", first["password"])
+    for _ in range(14):
+        await turns(world, 1, seconds=10)
+        secret = read_secret(world, "shop")
+        assert secret["tls.crt"] == first["tls.crt"]
+        assert world.accounts.accepts("shop", first["password"])
+        assert world.accounts.accepts(secret["username"], "new")
+    await turns(world, 3, seconds=10)
+    assert world.accounts.accepts("shop", "new")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [(None, {"managed": True}), (None, {"managed": True, "allowPlaintext": True}), ({"managed": True}, None)],
+    ids=str,
+)
+async def test_the_first_secret_of_a_user_goes_on_working_after_a_change_of_tls(before, after) -> None:
+    world = await settled(1, tls=before)
+    world.change_spec({"tls": after, "auth": {"managed": True}})
+    add_user(world)
+    await turns(world, 1)
+    assert "changing its TLS" in user_condition(world)["message"]
+    secrets = []
+    for _ in range(50):
+        await turns(world, 1, seconds=15)
+        if secret := read_secret(world, "shop"):
+            secrets.append(secret)
+        assert secret or user_condition(world)["status"] == "False"
+    assert world.is_settled(), world.describe()
+    assert user_condition(world)["reason"] == "AllGood"
+    assert secrets[0] == secrets[-1]
+    assert secrets[0]["endpoints"].startswith("https:" if after else "http:")

@@ -53,6 +53,8 @@ async def test_a_new_cluster_has_no_service_before_authentication_is_on() -> Non
     assert secret == {
         "KVCLUSTER_PREFIX": "/shop/",
         "endpoints": "http://demo.apps.svc:2379",
+        "host": "demo.apps.svc",
+        "port": "2379",
         "username": "shop",
         "password": secret["password"],
         "ETCDCTL_ENDPOINTS": "http://demo.apps.svc:2379",
@@ -135,6 +137,8 @@ async def test_renamed_keys_keep_the_password(world: World) -> None:
     secret = read_secret(world, "shop")
     assert secret["pass"] == password
     assert secret.keys() == {
+        "host",
+        "port",
         "pass",
         "urls",
         "username",
@@ -292,3 +296,26 @@ async def test_the_secret_names_the_first_prefix(world: World, places, named) ->
     add_user(world, "new", permissions=[place | {"access": "Read"} for place in places])
     await turns(world, 2)
     assert read_secret(world, "new").get("KVCLUSTER_PREFIX") == named
+
+
+@pytest.mark.parametrize(
+    ("spec", "permissions", "reason"),
+    [
+        ({"prefix": "/web/"}, {(b"/web/", b"/web0"): "readwrite"}, "AllGood"),
+        ({"prefix": "/web/", "permissions": []}, {}, "NotAllowed"),
+        ({"prefix": ""}, {}, "NotAllowed"),
+        ({}, {}, "AllGood"),
+    ],
+    ids=str,
+)
+async def test_a_prefix_alone_permits_its_keys_and_no_others(world: World, spec, permissions, reason) -> None:
+    add_user(world, "web", **{"permissions": None} | spec)
+    await turns(world, 4)
+    assert world.accounts.permissions["kvuser:web"] == permissions
+    assert user_condition(world, "web")["reason"] == reason
+
+
+async def test_a_renamed_key_is_not_overwritten_by_the_host(world: World) -> None:
+    change_user(world, secret={"keys": {"endpoints": "host"}})
+    await turns(world, 2)
+    assert read_secret(world, "shop")["host"] == "http://demo.apps.svc:2379"

@@ -111,6 +111,7 @@ def test_no_language_loses_its_watch_or_lock(cluster, team, environment, tmp_pat
     held, secret = locks(), team.get("secret", "web")["data"]
     assert len(held) == 4
 
+    team.patch("kvuser", "web", {"spec": {"passwordGracePeriodSeconds": 5}})
     team.patch("secret", "web", {"stringData": {"password": "a-new-password"}})
     wait_until_mounted("password", secret["password"])
     eventually("it logs in", lambda: team.kvctl(f"--user={TEAM}/web:a-new-password", "member", "list"), 120)

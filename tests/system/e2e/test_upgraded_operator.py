@@ -83,7 +83,8 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             wait_for_all()
             found = application.check(notes)
         assert processes() == before
-        user["metadata"]["resourceVersion"] = ANY
+        user["metadata"]["resourceVersion"] = secret["metadata"]["resourceVersion"] = ANY
+        secret["data"] |= {"host": ANY, "port": ANY}
         assert (found["failed"], user_and_secret()) == (0, [user, secret])
 
 

@@ -101,14 +101,19 @@ def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environm
 
 def test_a_new_password_fails_no_request(workload: Kubernetes, timeline: Timeline):
     old = secret(workload, "shop")["password"]
+    workload.patch("kvuser", "shop", {"spec": {"passwordGracePeriodSeconds": 45}})
     with timeline.step("a new password is in the cluster"):
         follow_guide(workload, "patch secret")
         new = secret(workload, "shop")["password"]
         eventually(
             "the operator has acted", lambda: secret(workload, "shop")["ETCDCTL_USER"].endswith(new), 60
         )
+    with_old_password = ("shop-etcdctl", "etcdctl", "get", "/shop/count")  # it is in that pod's environment
+    workload.execute(*with_old_password)
+    workload.kubectl("annotate", "pod", "shop", "refresh=early")
+    eventually("the grace period is over", lambda: secret(workload, "shop")["username"] == "shop", 120)
     with pytest.raises(CommandFailedError, match="authentication failed"):
-        workload.execute("shop-etcdctl", "etcdctl", "get", "/shop/count")  # its environment has the old one
+        workload.execute(*with_old_password)
     count = progress(workload)["count"]
     eventually("the application goes on", lambda: progress(workload)["count"] > count + 20, 60)
     workload.kubectl("annotate", "pod", "shop", "refresh=now")  # the kubelet then updates the files at once
