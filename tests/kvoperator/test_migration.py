@@ -9,7 +9,7 @@ from kvoperator.cluster.migration import readable
 from kvoperator.model import names
 from kvoperator.model.reading import SpecError
 from kvoperator.snapshot.kind import KIND as SNAPSHOT_KIND
-from kvtest.operator import released
+from kvtest.operator import drills, released
 from kvtest.operator.accounts import add_user, read_secret, user_condition
 from kvtest.operator.full_spec import FULL_SPEC
 from kvtest.operator.mistakes import the_cluster, turns
@@ -243,3 +243,18 @@ async def test_no_cluster_is_created_with_an_old_version():
     assert not pods(world)
     world.change_spec({"version": "0.10.0"})
     await world.settle()
+
+
+async def test_adopted_volumes_of_0_1_0_keep_their_quota_and_history():
+    world = load(FIRST_DEFAULTS)
+    cluster_id = world.status()["clusterID"]
+    drills.apply_again(world)
+    await turns(world, 5)
+    assert the_cluster(world)["spec"]["config"] == {}
+    request = {"annotations": {names.ANNOTATION_ADOPT_VOLUMES: cluster_id}}
+    world.kube.update(CLUSTERS, the_cluster(world), lambda cluster: cluster["metadata"].update(request))
+    await turns(world, 3)
+    assert the_cluster(world)["spec"]["config"] == {"quota": "2Gi", "quotaCompaction": {"enabled": False}}
+    await turns(world, 100)
+    assert world.is_settled(), world.describe()
+    assert world.status()["clusterID"] == cluster_id

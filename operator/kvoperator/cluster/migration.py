@@ -222,8 +222,9 @@ async def _has_first_defaults(kube: KubeApi, observed: Observed) -> bool:
     takes_volumes = any(
         map(observed.requests.get, (names.ANNOTATION_ADOPT_VOLUMES, names.ANNOTATION_DETACH_FROM))
     )
+    has_data = any(claim.cluster_id is not None for claim in observed.claims)
     own_id = former_id(observed)
-    if not (observed.status.cluster_id or own_id or observed.workload or (takes_volumes and observed.claims)):
+    if not (observed.status.cluster_id or own_id or observed.workload or (takes_volumes and has_data)):
         return False
     claims = await kube.list(CLAIMS, observed.namespace, labels=names.selector_labels(observed.name))
     workload = observed.children.get(ChildKind.STATEFUL_SET)
