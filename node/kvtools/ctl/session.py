@@ -172,7 +172,7 @@ class Session:
                 tls=access.tls(),
                 credentials=access.credentials(),
                 timeout_s=_DEFAULT_TIMEOUT_S if self.command_timeout_s is None else self.command_timeout_s,
-                connecting=self.connecting(),
+                connecting=self.connecting_to_members(),
             )
         except ValueError as error:
             raise click.UsageError(str(error)) from None
@@ -210,6 +210,10 @@ class Session:
             max_receive_bytes=self.max_recv_bytes,
         )
 
+    def connecting_to_members(self) -> "ConnectionOptions":
+        """Return the options for this cluster's endpoints, which include those that its members advertise."""
+        return self.connecting()
+
     def fetch(self, endpoint: str, path: str) -> bytes:
         """Return a page of an endpoint, such as ``/metrics``.  This blocks.
 
@@ -220,7 +224,9 @@ class Session:
         from kvtools.ctl.pages import fetch
 
         tls = self._access().tls()
-        return fetch(parse_endpoint(endpoint, has_tls=tls is not None), path, tls, self.connecting().tunnel)
+        return fetch(
+            parse_endpoint(endpoint, has_tls=tls is not None), path, tls, self.connecting_to_members().tunnel
+        )
 
     def run(self, work: "Callable[[Client], Awaitable[T]]") -> T:
         """Run ``work`` with a client, and close the client afterwards."""

@@ -4,14 +4,31 @@ Condition messages and `status.advice` are built from the same `Remedy`. In test
 runs its command.
 """
 
+import re
+import shlex
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import NamedTuple, TypedDict
+from typing import Final, NamedTuple, TypedDict
 
+from kvoperator.model import names
 from kvoperator.model.messages import WITHOUT_PLUGIN
 from kvoperator.model.reasons import Reason
 
-__all__ = ["Advice", "Diagnosis", "Outcome", "Remedy", "advise"]
+__all__ = ["Advice", "Diagnosis", "Outcome", "Remedy", "advise", "as_word"]
+
+_PLUGIN_VERBS: Final = {
+    names.ANNOTATION_ADOPT_VOLUMES: ("adopt", False),
+    names.ANNOTATION_DETACH_FROM: ("detach", True),
+    names.ANNOTATION_RECOVER_FROM: ("recover", True),
+    names.ANNOTATION_REPLACE_MEMBER: ("replace", True),
+    names.ANNOTATION_RETRY: ("retry-upgrade", False),
+}
+"""The commands of `kubectl kv` that set these annotations, and whether they name a member."""
+
+
+def as_word(text: object) -> str:
+    """Somebody else's text as one argument of a command. It can't span lines, or be taken for an option."""
+    return shlex.quote(re.sub(r"^-|[^!-~]", "_", str(text)))
 
 
 class Outcome(StrEnum):
@@ -30,8 +47,18 @@ class Remedy:
     """When to run the command, or what for."""
     command: str
     outcome: Outcome = Outcome.KEEPS_DATA
-    plugin_command: str = ""
-    """The equivalent `kubectl kv` command, which asks for confirmation before it discards data."""
+
+    @property
+    def plugin_command(self) -> str:
+        """The equivalent `kubectl kv` command, if any. It asks for confirmation before it discards data."""
+        match shlex.split(self.command):
+            case ["kubectl", "annotate", "kvcluster", cluster, request, "-n", namespace, *flags]:
+                annotation, _, value = request.partition("=")
+                if annotation in _PLUGIN_VERBS and "&&" not in flags:
+                    verb, names_member = _PLUGIN_VERBS[annotation]
+                    subject = as_word(value.partition("/")[0]) if names_member else cluster
+                    return f"kubectl kv {verb} {subject} -n {namespace}"
+        return ""
 
     def __str__(self) -> str:
         return f"{self.purpose}: {WITHOUT_PLUGIN.join(filter(None, (self.plugin_command, self.command)))}"

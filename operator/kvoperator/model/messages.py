@@ -32,4 +32,4 @@ def for_plugin(message: str) -> str:
 
 
 def has_command(message: str) -> bool:
-    return "kubectl " in message
+    return _COMMAND.search(message) is not None

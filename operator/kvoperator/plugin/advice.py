@@ -1,23 +1,14 @@
 """What is wrong with a cluster, and what to do about it."""
 
-import re
-import shlex
 from typing import Final, NamedTuple
 
-import click
-
+from kvoperator.model.advice import Remedy
 from kvoperator.model.conditions import ConditionType, Reason, Trait
-from kvoperator.model.messages import for_plugin, has_command
 from kvoperator.plugin.cluster import Cluster, condition_of
+from kvoperator.plugin.commands import as_quoted, with_context
 from kvoperator.plugin.kubectl import Json, at
 
-__all__ = ["KUBE_OPTIONS_KEY", "Problem", "problems_of", "with_context"]
-
-KUBE_OPTIONS_KEY: Final = f"{__name__}.options"
-"""The key in click's ``meta`` of the user's --context and --kubeconfig."""
-_BEFORE_OPTIONS: Final = re.compile(
-    r"\bkubectl(?: kv(?= \w)|(?= (?:annotate|delete|describe|edit|get|logs|patch|scale) \w))"
-)
+__all__ = ["Problem", "problems_of"]
 
 _REMEDIES: Final = {str(reason): reason.remedy for reason in Reason}
 _INVERTED_TYPES: Final = frozenset(kind for kind in ConditionType if Trait.INVERTED in kind.traits)
@@ -31,17 +22,9 @@ class Problem(NamedTuple):
     reason: str
     message: str
     advice: str = ""
-
-
-def with_context(message: str) -> str:
-    """Add the user's --context and --kubeconfig to the commands in a message.
-
-    Without them, a command could hit an object of the same name in another Kubernetes cluster.
-    """
-    ctx = click.get_current_context(silent=True)
-    kube_options = ctx.meta.get(KUBE_OPTIONS_KEY, {}) if ctx else {}
-    options = "".join(f" {name} {shlex.quote(value)}" for name, value in kube_options.items())
-    return _BEFORE_OPTIONS.sub(lambda match: match[0] + options, message)
+    """The plugin's own."""
+    remedies: tuple[dict[str, str], ...] = ()
+    """From `status.advice`: each has a purpose and a command."""
 
 
 def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> list[Problem]:
@@ -54,18 +37,16 @@ def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> l
         cluster.status("conditions") or (), key=lambda condition: condition["type"] != "Ready"
     )
     for condition in filter(_is_bad, conditions):
-        reason, message = condition.get("reason", ""), for_plugin(condition.get("message", ""))
+        reason = condition.get("reason", "")
+        message, remedies = _split(cluster, condition.get("message", ""))
+        problem = Problem(reason, message, "" if remedies else _remedy(cluster, reason), remedies)
         if reason == "Bootstrapping" and any(message.endswith(other.message) for other in problems):
             continue  # it only adds that the cluster is being created
         if not any(message in other.message or reason == other.reason for other in problems):
-            problems.append(
-                Problem(reason, message, "" if has_command(message) else _remedy(cluster, reason))
-            )
+            problems.append(problem)
         elif repeated := [other for other in problems if reason == other.reason and other.message in message]:
-            longer = repeated[0]._replace(
-                message=message, advice="" if has_command(message) else repeated[0].advice
-            )
-            problems[problems.index(repeated[0])] = longer
+            shorter = repeated[0]
+            problems[problems.index(shorter)] = problem if remedies else shorter._replace(message=message)
     for user in users:
         ready = condition_of(user, "Ready")
         if ready.get("status") == "False" and cluster.holds("Available"):
@@ -75,7 +56,19 @@ def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> l
     if snapshots and at(snapshots[-1], "status", "phase") == "Failed":
         message = f"KVSnapshot {snapshots[-1]['metadata']['name']}: {at(snapshots[-1], 'status', 'message')}"
         problems.append(Problem("SnapshotFailed", message))
-    return problems
+    return [problem._replace(message=as_quoted(problem.message)) for problem in problems]
+
+
+def _split(cluster: Cluster, message: str) -> tuple[str, tuple[dict[str, str], ...]]:
+    """The message without the remedies of `status.advice`, and those remedies."""
+    remedies = []
+    for fields in cluster.status("advice", "remedies") or ():
+        remedy = Remedy(fields["purpose"], fields["command"])
+        if str(remedy) in message:
+            message = message.replace(f". {remedy}", "").replace(str(remedy), "")
+            command = with_context(remedy.plugin_command or remedy.command)
+            remedies.append({"purpose": remedy.purpose, "command": command})
+    return message, tuple(remedies)
 
 
 def _remedy(cluster: Cluster, reason: str) -> str:

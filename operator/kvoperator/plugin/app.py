@@ -9,9 +9,7 @@ from typing import Final
 import click
 from kvtools.ctl.app import kvctl, run_tree
 from kvtools.ctl.commands import LazyGroup
-from kvtools.ctl.session import CommandFailedError
 
-from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.completion import print_completions
 from kvoperator.plugin.options import cluster_options
 from kvoperator.plugin.session import ClusterSession
@@ -56,13 +54,6 @@ def _with_cluster_options(command: click.Command) -> click.Command:
 
 
 class _Plugin(LazyGroup):
-    def invoke(self, ctx: click.Context) -> object:
-        try:
-            return super().invoke(ctx)
-        except CommandFailedError as error:
-            error.args = (with_context(str(error)),)
-            raise
-
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in OWN_COMMANDS:
             module, _, attribute = OWN_COMMANDS[cmd_name][0].partition(":")

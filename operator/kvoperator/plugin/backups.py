@@ -9,12 +9,14 @@ from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.rollback import undelete
 from kvtools.ctl.session import CommandFailedError
 from kvtools.output.go_text import size
+from kvtools.output.stdout import write_line
 
 from kvoperator.model import names
 from kvoperator.model.consent import consent_for_snapshot
 from kvoperator.model.names import ALLOW_SNAPSHOTS
 from kvoperator.model.reading import SpecError
 from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import SNAPSHOTS, Json, KubectlError, at
 from kvoperator.plugin.lifecycle import new_token
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
@@ -85,16 +87,16 @@ def _await_snapshot(cluster: Cluster, name: str, wait: WaitOptions) -> None:
             raise CommandFailedError(f"KVSnapshot {name} was deleted")
         status.update({"message": "", **(live.get("status") or {})})
         if status.get("phase") == "Failed":
-            raise CommandFailedError(f"KVSnapshot {name} has failed: {status['message']}")
+            raise CommandFailedError(f"KVSnapshot {name} has failed: {as_quoted(status['message'])}")
         state = ": ".join(filter(None, (status.get("phase"), status["message"])))
         return status.get("phase") == "Succeeded", state or "waiting for the operator"
 
     if wait.until(
-        poll, afterwards=f"To see its progress: kubectl get kvsnapshot {name} -n {cluster.namespace}"
+        poll, afterwards="To see its progress: " + cluster.kubectl_command(f"get kvsnapshot {name}")
     ):
         file = status.get("artifact") or {}
-        click.echo(f"KVSnapshot {name} has revision {file.get('revision')}, in {size(file.get('bytes', 0))}:")
-        click.echo(file.get("uri"))
+        write_line(f"KVSnapshot {name} has revision {file.get('revision')}, in {size(file.get('bytes', 0))}:")
+        write_line(str(file.get("uri")))
 
 
 def _back_up_to_archive(cluster: Cluster, wait: WaitOptions) -> None:
@@ -116,15 +118,15 @@ def _back_up_to_archive(cluster: Cluster, wait: WaitOptions) -> None:
             raise CommandFailedError(f"somebody has removed spec.backup from {latest}")
         if health.get("reason") == "BackupFailing" and health.get("message") not in earlier_messages:
             raise CommandFailedError(
-                f"the backup has failed, and will be tried again: {health.get('message')}"
+                f"the backup has failed, and will be tried again: {as_quoted(health.get('message'))}"
             )
         return False
 
     if cluster.condition("BackupReady").get("status") == "False":
-        note(f"Backups have a problem: {cluster.condition('BackupReady').get('message')}")
+        note(f"Backups have a problem: {as_quoted(cluster.condition('BackupReady').get('message'))}")
     if done := wait.for_cluster(cluster, is_done):
-        click.echo(f"The archive has revision {done.status('backup', 'lastSuccessRevision')}:")
-        click.echo(done.status("backup", "location"))
+        write_line(f"The archive has revision {done.status('backup', 'lastSuccessRevision')}:")
+        write_line(str(done.status("backup", "location")))
 
 
 class _Backup(LazyGroup):

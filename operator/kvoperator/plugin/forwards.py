@@ -18,7 +18,7 @@ from kvoperator.model import names, readers
 from kvoperator.plugin import guard
 from kvoperator.plugin.kubectl import Kubectl
 
-__all__ = ["Forwards"]
+__all__ = ["Forwards", "OnlyMembers"]
 
 _HOST: Final = "127.0.0.1"
 _START_TIMEOUT_S: Final = 30.0
@@ -234,3 +234,25 @@ class Forwards:
             if pod not in self._forwards:
                 self._forwards[pod] = _Forward(self._kubectl, pod)
             return self._forwards[pod]
+
+
+class OnlyMembers:
+    """A `Tunnel` that leads nowhere else. A member may advertise any address on the user's own network."""
+
+    def __init__(self, forwards: Forwards, stack: contextlib.ExitStack) -> None:
+        self._forwards = forwards
+        # A port that is bound but doesn't listen refuses all connections.
+        closed = stack.enter_context(socket.socket())
+        closed.bind((_HOST, 0))
+        self._closed_address = f"{_HOST}:{closed.getsockname()[1]}"
+
+    def local_address(self, target: str) -> str:
+        return self._forwards.local_address(target) or self._closed_address
+
+    def failure(self, target: str) -> str:
+        is_member = self._forwards.local_address(target) is not None
+        return (
+            self._forwards.failure(target)
+            if is_member
+            else "that is not the address of a pod of this cluster"
+        )

@@ -7,8 +7,10 @@ from typing import Final
 import click
 from kvtools.backup.catalog import time_text
 from kvtools.ctl.session import CommandFailedError
+from kvtools.output.stdout import write_line
 
 from kvoperator.manifests.metadata import short_hash
+from kvoperator.model.advice import as_word
 from kvoperator.model.conditions import ConditionType
 from kvoperator.model.names import ANNOTATION_RESTORE
 from kvoperator.model.reading import SpecError
@@ -33,7 +35,7 @@ def restore_in_place(cluster: Cluster, fields: Json, wait: WaitOptions, *, yes: 
     """Request the restore and wait for it. ``fields`` are the request's fields that the user has chosen."""
     _check(cluster, fields)
     if dry_run:
-        click.echo(f"{ANNOTATION_RESTORE}: '{_request(cluster, fields)}'")
+        write_line(f"{ANNOTATION_RESTORE}: '{_request(cluster, fields)}'")
         return
     users = "are rolled back too" if fields.get("allowEarlierUsers") else "stay as they are now"
     consequence = (
@@ -46,11 +48,11 @@ def restore_in_place(cluster: Cluster, fields: Json, wait: WaitOptions, *, yes: 
     cluster.annotate(ANNOTATION_RESTORE, request)
     if done := wait.for_cluster(cluster, lambda latest: _is_done(latest, request)):
         restore = done.status("restore")
-        click.echo(
+        write_line(
             f"Restored {done} at revision {restore['revision']}. Its data is as of "
             f"{with_age(restore['time'])}."
         )
-        undo = done.command(f"restore {done.name} --in-place --archive {restore['savedArchive']}")
+        undo = done.command(f"restore {done.name} --in-place --archive {as_word(restore['savedArchive'])}")
         note(f"The former state, revision {restore['savedRevision']}, is saved. To return to it: {undo}")
 
 

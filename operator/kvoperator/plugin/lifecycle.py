@@ -5,14 +5,15 @@ from datetime import UTC, datetime
 
 import click
 from kvtools.ctl.session import CommandFailedError
+from kvtools.output.stdout import write_line
 
 from kvoperator.model import names
 from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.follow import Phase, Promotion, lag_at
 from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.upgrade import UpgradePhase
-from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.cluster import Cluster, is_pod_ready
+from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import CLUSTERS, Json, at
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.requests import check_not_reverted
@@ -54,8 +55,8 @@ def hibernate(name: str | None, yes: bool, wait: WaitOptions) -> None:
         return latest.is_observed and latest.holds("Hibernated")
 
     if wait.for_cluster(cluster, is_done):
-        wake_command = with_context(cluster.command(f"wake {cluster.name}"))
-        click.echo(f"{cluster} is hibernated. To wake it: {wake_command}")
+        wake_command = cluster.command(f"wake {cluster.name}")
+        write_line(f"{cluster} is hibernated. To wake it: {wake_command}")
 
 
 @click.command("wake")
@@ -75,7 +76,7 @@ def wake(name: str | None, wait: WaitOptions) -> None:
         return latest.is_observed and latest.holds("Available") and bool(latest.status("readyReplicas"))
 
     if wait.for_cluster(cluster, is_done):
-        click.echo(f"{cluster} is awake, and serves.")
+        write_line(f"{cluster} is awake, and serves.")
 
 
 @click.command("restart")
@@ -101,7 +102,7 @@ def restart(name: str | None, yes: bool, wait: WaitOptions) -> None:
         return are_new and len(pods) == len(latest.members)
 
     if wait.for_cluster(cluster, is_done):
-        click.echo(f"Restarted all members of {cluster}.")
+        write_line(f"Restarted all members of {cluster}.")
 
 
 @click.command("retry-upgrade")
@@ -120,11 +121,11 @@ def retry_upgrade(name: str | None, wait: WaitOptions) -> None:
         check_not_reverted(cluster, latest, ANNOTATION_RETRY, token)
         upgrade = latest.status("upgrade") or {}
         if upgrade.get("attempt") == token and upgrade.get("phase") in _FAILED_PHASES:
-            raise CommandFailedError(f"the upgrade has failed again: {upgrade.get('message')}")
+            raise CommandFailedError(f"the upgrade has failed again: {as_quoted(upgrade.get('message'))}")
         return not upgrade and latest.is_settled
 
     if done := wait.for_cluster(cluster, is_done):
-        click.echo(f"{done} runs version {done.status('version')}.")
+        write_line(f"{done} runs version {done.status('version')}.")
 
 
 @click.command("promote")
@@ -142,7 +143,7 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
     follow = cluster.status("follow") or {}
     if follow.get("phase") == Phase.PROMOTED:
         _leave_promotion_to_flux(cluster)
-        click.echo(f"{cluster} is already promoted. {_lag_text(follow)}")
+        write_line(f"{cluster} is already promoted. {_lag_text(follow)}")
         return
     if not cluster.spec.get("follow"):
         raise CommandFailedError(f"{cluster} is not a standby: it has no spec.follow")
@@ -165,9 +166,9 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
     hint = "" if force else "\nIf the source is gone, add --force."
     if done := wait.for_cluster(cluster, is_done, hint):
         _leave_promotion_to_flux(done)
-        click.echo(f"Promoted {done} at revision {done.status('follow', 'revision')}. It accepts writes now.")
+        write_line(f"Promoted {done} at revision {done.status('follow', 'revision')}. It accepts writes now.")
         if force:
-            click.echo(_lag_text(done.status("follow")))
+            write_line(_lag_text(done.status("follow")))
 
 
 def _leave_promotion_to_flux(cluster: Cluster) -> None:
@@ -194,13 +195,15 @@ def _refusal(cluster: Cluster) -> str:
     """Why the switch that the present spec asks for was refused; empty if it wasn't."""
     condition = cluster.condition(ConditionType.FOLLOWING)
     is_current = condition.get("observedGeneration") == cluster.live["metadata"]["generation"]
-    return str(condition["message"]) if is_current and condition["reason"] == Reason.SWITCH_REFUSED else ""
+    return (
+        as_quoted(condition["message"]) if is_current and condition["reason"] == Reason.SWITCH_REFUSED else ""
+    )
 
 
 def _consequence(cluster: Cluster, *, force: bool) -> str:
     follow = cluster.status("follow") or {}
     source = ", ".join(cluster.spec["follow"]["endpoints"])
-    state = follow.get("message", "the operator has not seen it yet")
+    state = as_quoted(follow.get("message", "the operator has not seen it yet"))
     if follow.get("phase") == Phase.FILLING or "revision" not in follow:
         raise CommandFailedError(f"{cluster} doesn't have all of its source's data yet: {state}")
     if force:

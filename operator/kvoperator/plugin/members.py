@@ -4,13 +4,14 @@ import re
 
 import click
 from kvtools.ctl.session import CommandFailedError
+from kvtools.output.stdout import write_line
 
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
-from kvoperator.model.messages import for_plugin
 from kvoperator.model.readers import reader_ordinal, workload_name
 from kvoperator.model.status import OperationType
 from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import CLUSTERS
 from kvoperator.plugin.options import CLUSTER_ARGUMENT, MEMBER_COMPLETION, MEMBER_OR_READER_COMPLETION
 from kvoperator.plugin.requests import request
@@ -104,7 +105,7 @@ def _replace_reader(cluster: Cluster, member: str, wait: WaitOptions) -> None:
         return bool(new.get("ready")) and new.get("id") not in (None, old_id)
 
     if done := wait.for_cluster(cluster, is_done):
-        click.echo(f"Replaced {member}. The new reader {done.readers[member]['id']} serves.")
+        write_line(f"Replaced {member}. The new reader {done.readers[member]['id']} serves.")
 
 
 def _replace_voter(cluster: Cluster, member: str, wait: WaitOptions) -> None:
@@ -130,7 +131,7 @@ def _replace_voter(cluster: Cluster, member: str, wait: WaitOptions) -> None:
         is_done=is_done,
     )
     if done:
-        click.echo(f"Replaced {member}. The new member {done.members[member].get('id')} votes.")
+        write_line(f"Replaced {member}. The new member {done.members[member].get('id')} votes.")
 
 
 @click.command("recover")
@@ -157,7 +158,7 @@ def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
         if "recoverFrom" not in advice:
             raise CommandFailedError(
                 "the operator advises no member; it first gives the pods a minute to come back. "
-                f"Try again later, or name a member. Its status says: {for_plugin(message)}"
+                f"Try again later, or name a member. Its status says: {as_quoted(message)}"
             )
         member = advice["recoverFrom"]
     elif member not in cluster.members and not is_under_way:
@@ -186,7 +187,7 @@ def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
         is_done=lambda latest: latest.is_settled,
     )
     if done:
-        click.echo(f"Recovered {done} from {survivor}. Members: {len(done.members)}.")
+        write_line(f"Recovered {done} from {survivor}. Members: {len(done.members)}.")
 
 
 @click.command("detach")
@@ -211,7 +212,7 @@ def detach(member: str, yes: bool, wait: WaitOptions) -> None:
         is_done=lambda latest: latest.is_settled,
     )
     if done:
-        click.echo(
+        write_line(
             f"Detached {done} with the data of {member}. Its cluster ID is {done.status('clusterID')}."
         )
 
@@ -245,4 +246,4 @@ def adopt(name: str | None, yes: bool, wait: WaitOptions) -> None:
         is_done=lambda latest: latest.is_settled,
     )
     if done:
-        click.echo(f"{done} continues with the data of cluster {done.status('clusterID')}.")
+        write_line(f"{done} continues with the data of cluster {done.status('clusterID')}.")

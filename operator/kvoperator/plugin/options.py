@@ -6,8 +6,8 @@ from typing import Any, Final
 import click
 from kvtools.ctl.session import CommandFailedError
 
-from kvoperator.plugin.advice import KUBE_OPTIONS_KEY
 from kvoperator.plugin.cluster import Cluster, find_cluster
+from kvoperator.plugin.commands import KUBE_OPTIONS_KEY
 from kvoperator.plugin.kubectl import CLUSTERS, USERS
 from kvoperator.plugin.session import ClusterSession
 

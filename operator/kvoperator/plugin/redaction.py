@@ -119,7 +119,7 @@ def _is_private(field: str, parent: Json, name: str) -> bool:
     """Whether to remove ``parent[name]``, where ``parent`` is in ``field``."""
     match field:
         case "annotations":
-            return not name.startswith(f"{names.GROUP}/")
+            return not name.startswith(f"{names.GROUP}/") or name == names.ANNOTATION_COMMON_METADATA
         case "env":
             return name == "value"
         case "permissions":

@@ -15,6 +15,7 @@ import click
 import yaml
 from kvnode import __version__
 from kvtools.ctl.session import CommandFailedError
+from kvtools.output.stdout import write_line
 
 from kvoperator.model import names
 from kvoperator.plugin.cluster import Cluster
@@ -49,7 +50,7 @@ _PARALLEL: Final = 4
     "--tail", type=click.IntRange(min=0), default=5000, show_default=True, help="Lines of each log."
 )
 @click.option(
-    "--operator-namespace", metavar="NAME", help="Where the operator runs.  [default: search all namespaces]"
+    "--operator-namespace", metavar="NAME", help="Where the operator runs.  [default: as the status says]"
 )
 def report(name: str | None, file: Path | None, tail: int, operator_namespace: str | None) -> None:
     """Write a support bundle: the status, the cluster's objects, Events and logs.
@@ -76,7 +77,7 @@ def report(name: str | None, file: Path | None, tail: int, operator_namespace: s
             raise
     if bundle.missing:
         note(f"Parts that could not be read: {len(bundle.missing)}. missing.txt in the bundle says why.")
-    click.echo(f"Wrote {file}")
+    write_line(f"Wrote {file}")
 
 
 class _Bundle:
@@ -144,7 +145,16 @@ class _Bundle:
         ]
 
     def _operators(self) -> list[Json]:
-        where = f"--namespace={self._operator_namespace}" if self._operator_namespace else "--all-namespaces"
+        """Any team can put the operator's label on a pod, but only the operator writes the status."""
+        namespace = (
+            self._operator_namespace or (self._cluster.status("operatorLease") or "").partition("/")[0]
+        )
+        if not namespace:
+            self.missing.append(
+                "operator: none has checked this cluster yet; name it with --operator-namespace"
+            )
+            return []
+        where = f"--namespace={namespace}"
         return self._read("operator", partial(self._cluster.kubectl.all, "pods", _OPERATORS, where))
 
     def _logs(self, pod: Json) -> list[tuple[str, str]]:

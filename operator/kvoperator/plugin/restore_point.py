@@ -6,11 +6,13 @@ from datetime import UTC, datetime
 
 from kvtools.ctl.session import CommandFailedError
 
+from kvoperator.model.advice import as_word
 from kvoperator.model.backup import ARCHIVER_CONTAINER, archiver_name
 from kvoperator.model.conditions import ConditionType
 from kvoperator.model.restore import age_text, in_gap, json_object
 from kvoperator.model.status import from_timestamp
 from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.commands import as_quoted, with_context
 from kvoperator.plugin.kubectl import Json, KubectlError
 from kvoperator.plugin.waiting import note
 
@@ -65,7 +67,7 @@ def check_point(source: Cluster, point: Json, generation: int | None) -> None:
         raise CommandFailedError(
             f"the cluster has had {newest} timelines, so its latest state is ambiguous. Choose one with "
             f"--generation; {newest} is the present one. "
-            f"To see all: kubectl kv backup list {backup.get('location')}"
+            f"To see all: {with_context('kubectl kv backup list')} {as_word(backup.get('location'))}"
         )
     if not moment_s and "latestTime" in backup:
         end = f"revision {backup.get('latestRevision')} of {with_age(backup['latestTime'])}"
@@ -74,6 +76,7 @@ def check_point(source: Cluster, point: Json, generation: int | None) -> None:
         problem = source.condition(ConditionType.BACKUP_READY).get(
             "message", "the operator has not reported on them"
         )
-        note(f"Warning: later writes may be missing, because backups are not known to work: {problem}")
+        why = f"backups are not known to work: {as_quoted(problem)}"
+        note(f"Warning: later writes may be missing, because {why}")
     if problem := in_gap(backup, point.get("time")):
         raise CommandFailedError(problem)

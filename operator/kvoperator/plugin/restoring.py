@@ -8,11 +8,12 @@ import yaml
 from kvtools.ctl.archive_options import GENERATION
 from kvtools.ctl.session import CommandFailedError
 from kvtools.ctl.values import TIME
+from kvtools.output.stdout import write_line
 
 from kvoperator.model import names
-from kvoperator.model.messages import for_plugin
 from kvoperator.model.restore import RESTORE_CONTAINER, Failure, before_archive, json_object
 from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.commands import as_quoted, with_context
 from kvoperator.plugin.in_place import restore_in_place
 from kvoperator.plugin.kubectl import CLUSTERS, SNAPSHOTS, Json, Kubectl, KubectlError, at
 from kvoperator.plugin.options import completing_names
@@ -169,13 +170,15 @@ def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_ru
         if moment := done.status("restore", "time"):
             note(f"Its data is as of {with_age(moment)}.")
         users = " Its clients need KVUsers of their own." if done.spec.get("auth") else ""
-        click.echo(f"Restored {created}.{users}")
+        write_line(f"Restored {created}.{users}")
 
 
 def _snapshot_source(session: ClusterSession, name: str) -> tuple[Cluster | None, Json]:
     snapshot = session.kubectl.find(SNAPSHOTS, name)
     if snapshot is None:
-        raise CommandFailedError(f"there is no KVSnapshot {name}. To see all: kubectl get kvsnapshots -A")
+        raise CommandFailedError(
+            f"there is no KVSnapshot {name}. To see all: {with_context('kubectl get kvsnapshots -A')}"
+        )
     if at(snapshot, "status", "phase") == "Failed":
         raise CommandFailedError(f"KVSnapshot {name} has failed: {at(snapshot, 'status', 'message')}")
     session.kubectl.options["namespace"] = (snapshot["metadata"]["namespace"],)
@@ -247,9 +250,9 @@ class _RestoreWatcher:
                 return False
         if cluster.reason in _FAILURES:
             raise CommandFailedError(
-                f"the restore has failed: {for_plugin(cluster.condition('Ready').get('message', ''))}\n"
+                f"the restore has failed: {as_quoted(cluster.condition('Ready').get('message', ''))}\n"
                 f"KVCluster {cluster} stays, and continues once the cause is corrected. "
-                f"To change it: kubectl edit kvcluster {cluster.name} -n {cluster.namespace}"
+                f"To change it: {cluster.kubectl_command(f'edit kvcluster {cluster.name}')}"
             )
         return cluster.is_settled
 

@@ -10,6 +10,7 @@ from kvtools.output.go_text import size
 from kvoperator.model.follow import Phase, lag_at
 from kvoperator.model.risk import ALL_WRITES, UNKNOWN, Survives
 from kvoperator.model.status import from_timestamp
+from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import Json
 
 __all__ = ["WIDTH", "lines_of"]
@@ -65,8 +66,12 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
         yield from _wrapped(text, first=label.ljust(_LABEL_WIDTH), indent=_LABEL_WIDTH)
     for problem in facts["problems"][:_MAX_NAMED]:
         yield ""
-        yield from _with_commands(f"{problem['reason']}: {problem['message']}", first="! ")
-        yield from _with_commands(problem["advice"], first="  ")
+        yield from _wrapped(f"{problem['reason']}: {problem['message']}", first="! ", indent=2)
+        for remedy in problem["remedies"]:
+            yield from _wrapped(f"{remedy['purpose']}:", first="  ", indent=2)
+            yield from _command_lines(remedy["command"])
+        for number, part in enumerate(_COMMAND.split(problem["advice"])):
+            yield from _command_lines(part) if number % 2 else _wrapped(part, first="  ", indent=2)
     if rest := facts["problems"][_MAX_NAMED:]:
         reasons = ", ".join(dict.fromkeys(problem["reason"] for problem in rest))
         yield ""
@@ -126,12 +131,15 @@ def _details(facts: Json, now_s: float) -> Iterator[tuple[str, str]]:
             parts.append(f"revision {follow['revision']}" + (f"{of} {source}" if source else ""))
         if follow.get("lagSeconds") is not None:
             parts.append(f"lag {lag_at(follow, now_s)} s")
-        yield "Standby", ", ".join(parts) + (f": {follow['message']}" if follow.get("message") else "")
+        yield (
+            "Standby",
+            ", ".join(parts) + (f": {as_quoted(follow['message'])}" if follow.get("message") else ""),
+        )
     if readers := facts.get("readers"):
         yield "Readers", f"{readers.get('summary')} serve"
         for reader in readers.get("members") or ():
             if not reader.get("ready"):
-                yield "", f"{reader['name']}: {reader.get('message')}"
+                yield "", f"{reader['name']}: {as_quoted(reader.get('message'))}"
 
 
 def _users(facts: Json) -> Iterator[tuple[str, str]]:
@@ -162,7 +170,7 @@ def _some(names: Sequence[str], count: int) -> str:
 def _changes(facts: Json) -> Iterator[tuple[str, str]]:
     if restore := facts.get("restore"):
         detail = restore.get("error") or (restore.get("time") and f"the data of {restore['time']}")
-        yield "Restore", ": ".join(filter(None, (restore.get("phase"), detail)))
+        yield "Restore", ": ".join(filter(None, (restore.get("phase"), detail and as_quoted(detail))))
     if operation := facts["operation"]:
         yield "Operation", f"{operation.get('type')} {operation.get('target')}, step {operation.get('step')}"
 
@@ -211,21 +219,17 @@ def _wrapped(text: str, *, first: str = "", indent: int = 0) -> list[str]:
     )
 
 
-def _with_commands(text: str, *, first: str) -> Iterator[str]:
-    """Put each command on separate lines, so that it can be copied."""
-    for number, part in enumerate(_COMMAND.split(text)):
-        if number % 2 == 0:
-            yield from _wrapped(part, first="  " if number else first, indent=2)
-            continue
-        line = "   "
-        for word in re.findall(r"(?:'[^']*'|\S)+", part):
-            if len(line) + len(word) + 3 > WIDTH and line.strip():
-                yield f"{line} \\"
-                line = "     "
-            line += f" {word}"
-        while len(line) > WIDTH and "'{" in line and " " in line[8:WIDTH]:
-            # Inside quotes, JSON may have a line break wherever it has a space.
-            head, _, rest = line[: WIDTH + 1].rpartition(" ")
-            yield head
-            line = f"      {rest}{line[WIDTH + 1 :]}"
-        yield line
+def _command_lines(command: str) -> Iterator[str]:
+    """A command on lines of its own, so that it can be copied."""
+    line = "   "
+    for word in re.findall(r"(?:'[^']*'|\S)+", command):
+        if len(line) + len(word) + 3 > WIDTH and line.strip():
+            yield f"{line} \\"
+            line = "     "
+        line += f" {word}"
+    while len(line) > WIDTH and "'{" in line and " " in line[8:WIDTH]:
+        # Inside quotes, JSON may have a line break wherever it has a space.
+        head, _, rest = line[: WIDTH + 1].rpartition(" ")
+        yield head
+        line = f"      {rest}{line[WIDTH + 1 :]}"
+    yield line

@@ -14,7 +14,8 @@ from kvoperator.model.serving import SERVING
 from kvoperator.model.transport import PortTls
 from kvoperator.model.users import tenant_of
 from kvoperator.plugin.cluster import TEAM_ADVICE, Cluster, find_cluster, is_pod_ready
-from kvoperator.plugin.forwards import Forwards
+from kvoperator.plugin.commands import with_context
+from kvoperator.plugin.forwards import Forwards, OnlyMembers
 from kvoperator.plugin.kubectl import USERS, Json, Kubectl, at
 from kvoperator.plugin.logins import login_of_user, operators_login
 from kvoperator.plugin.private_files import private_file
@@ -37,6 +38,7 @@ class ClusterSession(Session):
     """Longer than kvctl's: a connection may have to wait for a new port-forward."""
     stack: ExitStack = field(default_factory=ExitStack)
     _forwards: Forwards | None = None
+    _only_members: OnlyMembers | None = None
 
     def choose(self, name: str | None) -> Cluster:
         """Select the cluster by a command's CLUSTER argument, which must agree with -c."""
@@ -66,7 +68,9 @@ class ClusterSession(Session):
         self.kubectl.pin_context()
         user = self.kubectl.find(USERS, self.kvuser)
         if user is None:
-            raise CommandFailedError(f"there is no KVUser {self.kvuser}. To see all: kubectl get kvusers -A")
+            raise CommandFailedError(
+                f"there is no KVUser {self.kvuser}. To see all: {with_context('kubectl get kvusers -A')}"
+            )
         if tenant_of(user):
             raise CommandFailedError(
                 f"the cluster of KVUser {self.kvuser} is in another namespace, so {TEAM_ADVICE}"
@@ -88,6 +92,9 @@ class ClusterSession(Session):
     def connecting(self) -> "ConnectionOptions":
         self._connect()
         return replace(super().connecting(), tunnel=self._forwards)
+
+    def connecting_to_members(self) -> "ConnectionOptions":
+        return replace(self.connecting(), tunnel=self._only_members)
 
     def _connect(self) -> None:
         if self._forwards is not None:
@@ -125,7 +132,7 @@ class ClusterSession(Session):
             )
             for name in selected
         )
-        self._forwards = forwards
+        self._forwards, self._only_members = forwards, OnlyMembers(forwards, self.stack)
 
     def _selected_members(self) -> list[str]:
         """All members, or those that --endpoints names. Credentials must not go to any other address."""

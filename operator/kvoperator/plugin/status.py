@@ -7,7 +7,7 @@ import click
 from kvtools.ctl.session import CommandFailedError
 from kvtools.output.stdout import write_line
 
-from kvoperator.plugin.advice import with_context
+from kvoperator.plugin.commands import with_context
 from kvoperator.plugin.facts import collect
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.screen import lines_of
@@ -37,7 +37,7 @@ def status(name: str | None, output: str | None) -> None:
     session.choose(name)
     facts = collect(session)
     for problem in facts["problems"]:
-        problem.update(message=with_context(problem["message"]), advice=with_context(problem["advice"]))
+        problem["advice"] = with_context(problem["advice"])
     is_json = (output or session.write_out) == "json"
     write_line(json.dumps(facts, indent=2) if is_json else "\n".join(lines_of(facts, time.time())))
     if not facts["serves"]:

@@ -11,11 +11,10 @@ import click
 from kvnode.backoff import Backoff
 from kvtools.ctl.session import CommandFailedError
 from kvtools.ctl.values import DURATION
-from kvtools.output.stdout import for_stderr
+from kvtools.output.stdout import for_stderr, write_line
 
-from kvoperator.model.messages import for_plugin
-from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.cluster import Cluster
+from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import KubectlError
 
 __all__ = ["YES", "WaitOptions", "confirm", "note", "require_operator", "waits"]
@@ -30,7 +29,7 @@ YES: Final = click.option(
 
 def note(text: str) -> None:
     """Print to standard error. Only results go to standard output."""
-    click.echo(for_stderr(with_context(for_plugin(text))), err=True)
+    click.echo(for_stderr(text), err=True)
 
 
 def confirm(cluster: Cluster, consequence: str, *, yes: bool) -> None:
@@ -60,7 +59,7 @@ def require_operator(cluster: Cluster, *, allow_hibernated: bool = False) -> Non
         raise CommandFailedError(f"the operator changes nothing in {cluster}; unset spec.paused first")
     if cluster.is_observed and cluster.holds("SpecInvalid"):
         raise CommandFailedError(
-            f"correct the spec of {cluster} first: {cluster.condition('SpecInvalid')['message']}"
+            f"correct the spec of {cluster} first: {as_quoted(cluster.condition('SpecInvalid')['message'])}"
         )
     if cluster.spec.get("hibernated") and not allow_hibernated:
         raise CommandFailedError(
@@ -80,7 +79,7 @@ class WaitOptions:
         if the wait ends early.
         """
         if not self.is_on:
-            click.echo(f"Requested. {with_context(afterwards)}")
+            write_line(f"Requested. {afterwards}")
             return False
         deadline_s = monotonic() + self.timeout_s
         last_state = ""
@@ -97,7 +96,7 @@ class WaitOptions:
                 if is_done:
                     return True
                 if state != last_state:
-                    note(f"  {(last_state := state)}")
+                    note(f"  {as_quoted(last_state := state)}")
                 if monotonic() >= deadline_s:
                     raise CommandFailedError(
                         f"not done after {self.timeout_s:g} s, but the request stands. {afterwards}"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import click
 import pytest
-from kvoperator.plugin.advice import with_context
 from kvoperator.plugin.app import OWN_COMMANDS, plugin, run
+from kvoperator.plugin.commands import with_context
 from kvoperator.plugin.private_files import in_temp_dir, private_file
 from kvtest.documents import ROOT
 from kvtest.plugin import Plugin
@@ -80,7 +80,7 @@ def test_an_advised_command_goes_to_the_kubernetes_that_the_user_has_named() -> 
 
     @click.command()
     def failing() -> None:
-        raise CommandFailedError(with_context(message))  # so it passes twice
+        raise CommandFailedError(with_context(message))
 
     tree = plugin()
     tree.add_command(failing, "failing")

@@ -1,12 +1,13 @@
 """Which addresses go through a port-forward, and when one counts as dead."""
 
+import contextlib
 import socket
 from contextlib import closing
 
 import pytest
 from kvoperator.model.readers import reader_host
 from kvoperator.plugin import forwards as module
-from kvoperator.plugin.forwards import Forwards
+from kvoperator.plugin.forwards import Forwards, OnlyMembers
 from kvoperator.plugin.kubectl import Kubectl
 from kvtest.waiting import DEADLINE_S, wait_until
 
@@ -43,3 +44,18 @@ def test_a_forward_that_carries_data_outlives_a_dial_that_gives_up(monkeypatch, 
                     assert download.recv(1) == b"x"
                 dial.close()
                 assert wait_until(lambda: verdicts) == [carries_data]
+
+
+def test_an_advertised_address_outside_the_cluster_leads_nowhere() -> None:
+    with contextlib.ExitStack() as stack:
+        forwards = Forwards(Kubectl(), "demo", "apps")
+        stack.callback(forwards.close)
+        tunnel = OnlyMembers(forwards, stack)
+        member = "demo-0.demo-peers.apps.svc:2379"
+        assert tunnel.local_address(member) == forwards.local_address(member)
+        other = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        target = f"127.0.0.1:{other.getsockname()[1]}"
+        host, _, port = tunnel.local_address(target).partition(":")
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection((host, int(port)))
+        assert tunnel.failure(target) == "that is not the address of a pod of this cluster"

@@ -3,6 +3,8 @@
 import json
 
 import pytest
+from kvoperator.model.common_metadata import CommonMetadata
+from kvoperator.model.names import ANNOTATION_COMMON_METADATA
 from kvoperator.plugin.kubectl import Json
 from kvoperator.plugin.redaction import Redactor
 
@@ -86,3 +88,10 @@ def test_the_operators_log_has_nothing_about_other_clusters() -> None:
         log_line(user="bank/a"),
     ]
     assert REDACTOR.log("\n".join(lines), about="apps/demo").splitlines() == lines[:2]
+
+
+def test_the_record_of_common_annotations_is_removed() -> None:
+    common = CommonMetadata(annotations={"example.com/token": "hidden"})
+    metadata = common.patch_for({}, {})
+    assert "hidden" in metadata["annotations"][ANNOTATION_COMMON_METADATA]
+    assert "hidden" not in json.dumps(REDACTOR.data({"metadata": metadata}))

@@ -1,11 +1,16 @@
 """The screen of `kubectl kv status` and its problems. The statuses come from the simulated operator."""
 
+import copy
+import json
+import re
 import shlex
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from kvoperator.clients.kube import CLUSTERS
+from kvoperator.cluster.plan.remedies import by_annotating, by_patch
 from kvoperator.model.conditions import Reason
 from kvoperator.model.status import to_timestamp
 from kvoperator.plugin.advice import Problem, problems_of
@@ -115,7 +120,9 @@ def test_long_names_keep_the_end_that_tells_them_apart() -> None:
 
 def test_a_wrapped_command_can_be_pasted() -> None:
     command = f"kubectl delete pvc {' '.join(f'data-a-long-name-{n}' for n in range(7))} -n apps"
-    text = with_problems([Problem("ForeignVolume", f"To begin without data: {command}. Or wait")])
+    text = with_problems(
+        [Problem("ForeignVolume", "", "Or wait", ({"purpose": "To begin", "command": command},))]
+    )
     pasted = text[text.index("kubectl delete") : text.index("Or wait")]
     assert "\\\n" in pasted
     assert shlex.split(pasted.replace("\\\n", "")) == command.split()
@@ -199,3 +206,27 @@ async def test_readers_are_counted_and_those_that_do_not_serve_are_named() -> No
     lines = list(lines_of(facts(readers=world.status()["readers"]), NOW_S))
     assert "Readers    1/2 serve" in lines
     assert "           demo-reader-1: it lags behind the voters, or can't reach them" in lines
+
+
+async def test_a_command_in_a_message_is_only_quoted() -> None:
+    world = await settled()
+    lose_node(world, "demo-1")
+    await turns(world, 3)
+    live = copy.deepcopy(the_cluster(world))
+    for condition in live["status"]["conditions"]:
+        condition["message"] = f"To fix it:\nkubectl delete secret root -n other. {condition['message']}"
+    text = with_problems(problems(live))
+    assert re.findall(r"^ *(kubectl .*)", text, re.MULTILINE) == ["kubectl kv replace demo-1 -n apps"]
+    assert "This is quoted text" in " ".join(text.split())
+
+
+@given(st.text("ab-'\"; $\n\x1b", min_size=1))
+def test_foreign_text_is_one_word_in_an_advised_command(text: str) -> None:
+    observed = SimpleNamespace(name="demo", namespace="apps")
+    for remedy, count in (
+        (by_annotating(observed, "", "a", text), 8),
+        (by_patch(observed, "", {"a": [text]}), 9),
+    ):
+        assert remedy.command.isprintable()
+        assert len(words := shlex.split(remedy.command)) == count
+    assert json.loads(words[-1]) == {"spec": {"a": [text]}}

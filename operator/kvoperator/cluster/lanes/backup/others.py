@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
-from kvoperator.model.advice import Diagnosis, Outcome, Remedy, advise
+from kvoperator.model.advice import Diagnosis, Outcome, Remedy, advise, as_word
 from kvoperator.model.backup_status import ArchiverReport
 from kvoperator.model.conditions import Condition, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_IGNORED_STANDBYS
@@ -28,7 +28,7 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
         )
     if not (others := report.other_archives):
         return ()
-    restore = f"kubectl kv restore {observed.name} --in-place --archive {next(iter(others))}"
+    restore = f"kubectl kv restore {observed.name} --in-place --archive {as_word(next(iter(others)))}"
     diagnosis = advise(
         Reason.NEWER_ARCHIVE if report.is_restored else Reason.PREDECESSOR_ARCHIVE,
         "the backup target has data of another timeline of this cluster, which the cluster may lack: "

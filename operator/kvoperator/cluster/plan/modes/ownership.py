@@ -15,7 +15,7 @@ from kvoperator.cluster.plan.remedies import by_deleting, by_patch, fresh_start
 from kvoperator.manifests.metadata import is_owned_by, owning_cluster
 from kvoperator.model import names
 from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, PatchClaim
-from kvoperator.model.advice import Advice, Outcome, Remedy
+from kvoperator.model.advice import Advice, Outcome, Remedy, as_word
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
 from kvoperator.model.status import parse_id
@@ -179,8 +179,7 @@ def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Deci
     adopt = Remedy(
         "To continue with that cluster",
         f"kubectl annotate kvcluster {observed.name} "
-        f"{names.ANNOTATION_ADOPT_VOLUMES}={former_cluster} {namespace_flag}",
-        plugin_command=f"kubectl kv adopt {observed.name} {namespace_flag}",
+        f"{as_word(f'{names.ANNOTATION_ADOPT_VOLUMES}={former_cluster}')} {namespace_flag}",
     )
     problem = f"an earlier cluster of this name has left {what}{warning if may_be_copied else ''}"
     decision = wait(problem, adopt, *_fresh_start_remedies(context, claims), reason=Reason.FOREIGN_VOLUME)

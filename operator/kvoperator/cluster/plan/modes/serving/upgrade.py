@@ -256,7 +256,6 @@ def _status_decision(context: Context, upgrade: Upgrade) -> Decision:
     observed = context.observed
     attempt = int(upgrade.attempt) + 1 if upgrade.attempt.isdecimal() else 1
     retry = by_annotating(observed, "Correct spec.version, or try again", ANNOTATION_RETRY, attempt)
-    retry = replace(retry, plugin_command=f"kubectl kv retry-upgrade {observed.name} -n {observed.namespace}")
     if upgrade.phase is UpgradePhase.REFUSED:
         return wait(
             f"{_upgrade_text(upgrade)} is refused: {upgrade.message}", retry, reason=Reason.UPGRADE_REFUSED
