@@ -5,6 +5,7 @@ OperatorError
     KubeNotFoundError     404
     KubeConflictError     409: the object has changed; observe again
     KubeRefusedError      400, 403, 422: the same request will be refused again
+      LimitError          an object is larger or deeper than the operator reads
     KubeUnavailableError  no answer, 429, 5xx: try again later
   MemberError             a call to the members failed
     MemberNotReadyError   a learner has not caught up yet; ask again
@@ -20,6 +21,7 @@ __all__ = [
     "KubeRefusedError",
     "KubeUnavailableError",
     "LeadershipLostError",
+    "LimitError",
     "MemberError",
     "MemberNotReadyError",
     "MemberRefusedError",
@@ -50,6 +52,10 @@ class KubeConflictError(KubeError):
 
 class KubeRefusedError(KubeError):
     """The request is invalid or not allowed."""
+
+
+class LimitError(KubeRefusedError):
+    """The object exists, but exceeds a limit of `clients.intake`."""
 
 
 class KubeUnavailableError(KubeError):

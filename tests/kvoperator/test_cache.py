@@ -10,7 +10,7 @@ from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import (
     CLAIMS,
     CLUSTERS,
-    NETWORK_POLICIES,
+    LIMIT_RANGES,
     PODS,
     SECRETS,
     SERVICES,
@@ -29,9 +29,9 @@ NAMESPACE = "apps"
 NAMES = [f"demo-{n}" for n in range(4)]
 
 
-def policy(name: str, text: str, labels: dict[str, str] | None = None) -> Manifest:
+def limit_range(name: str, text: str, labels: dict[str, str] | None = None) -> Manifest:
     metadata = {"name": name, "namespace": NAMESPACE, "labels": labels or {}, "annotations": {"text": text}}
-    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": {}}
+    return {"apiVersion": "v1", "kind": "LimitRange", "metadata": metadata, "spec": {}}
 
 
 class Stage:
@@ -70,21 +70,21 @@ class Stage:
 
     async def change_behind_its_back(self, name: str) -> None:
         await self.pause()
-        live = self.kube.find(NETWORK_POLICIES, NAMESPACE, name)
+        live = self.kube.find(LIMIT_RANGES, NAMESPACE, name)
         if live is None:
-            self.kube.put(NETWORK_POLICIES, policy(name, "new"))
+            self.kube.put(LIMIT_RANGES, limit_range(name, "new"))
         elif self.random.random() < 0.5:
-            self.kube.remove(NETWORK_POLICIES, live)
+            self.kube.remove(LIMIT_RANGES, live)
         else:
             text = {"text": str(self.random.random())}
-            self.kube.update(NETWORK_POLICIES, live, lambda one: one["metadata"].update(annotations=text))
+            self.kube.update(LIMIT_RANGES, live, lambda one: one["metadata"].update(annotations=text))
 
     async def write(self, name: str) -> None:
-        live = self.kube.find(NETWORK_POLICIES, NAMESPACE, name)
+        live = self.kube.find(LIMIT_RANGES, NAMESPACE, name)
         if live is not None and self.random.random() < 0.3:
             uid = live["metadata"]["uid"]
             try:
-                await self.cache.delete(NETWORK_POLICIES, NAMESPACE, name, uid=uid)
+                await self.cache.delete(LIMIT_RANGES, NAMESPACE, name, uid=uid)
             except KubeConflictError:
                 pass  # somebody else has replaced it
             self.deleted.add(uid)
@@ -100,14 +100,14 @@ class Stage:
 
         self.kube.after = answer
         try:
-            await self.cache.apply(policy(name, str(self.random.random())))
+            await self.cache.apply(limit_range(name, str(self.random.random())))
         except KubeUnavailableError:
             pass
         self.kube.after = lambda verb, plural, obj: None
         self.written[name] = version
 
     async def read(self, _name: str = "") -> dict[str, Manifest]:
-        return {one["metadata"]["name"]: one for one in await self.cache.list(NETWORK_POLICIES, NAMESPACE)}
+        return {one["metadata"]["name"]: one for one in await self.cache.list(LIMIT_RANGES, NAMESPACE)}
 
 
 @pytest.mark.parametrize("seed", sampled(range(50), every=5))
@@ -128,18 +128,18 @@ async def test_a_cached_object_is_never_older_than_the_operators_own_writes(seed
             assert found["metadata"]["uid"] not in stage.deleted, "a deleted object came back"
         if stage.random.random() < 0.3:
             await stage.catch_up()
-            present = {one["metadata"]["name"]: one for one in stage.kube.all(NETWORK_POLICIES, NAMESPACE)}
+            present = {one["metadata"]["name"]: one for one in stage.kube.all(LIMIT_RANGES, NAMESPACE)}
             assert await stage.read() == present
 
 
 async def test_the_cache_follows_an_api_server_that_was_restored_from_a_backup() -> None:
     """Its versions are smaller than those that the cache knows."""
     stage = Stage(0)
-    stage.kube.put(NETWORK_POLICIES, policy("demo-0", "old"))
+    stage.kube.put(LIMIT_RANGES, limit_range("demo-0", "old"))
     backup = copy.deepcopy(stage.kube)
     await stage.change_behind_its_back("demo-1")
     await stage.catch_up()
-    await stage.cache.apply(policy("demo-0", "new"))
+    await stage.cache.apply(limit_range("demo-0", "new"))
     vars(stage.kube).update(vars(backup))
     await stage.catch_up()
     assert (await stage.read())["demo-0"]["metadata"]["annotations"] == {"text": "old"}
@@ -150,9 +150,9 @@ async def test_a_write_that_a_restore_undid_is_forgotten_even_if_the_watch_never
     stage = Stage(0)
     await stage.catch_up()
     backup = copy.deepcopy(stage.kube)
-    await stage.cache.apply(policy("demo-0", "lost"))
+    await stage.cache.apply(limit_range("demo-0", "lost"))
     vars(stage.kube).update(vars(backup))
-    stage.cache.feeds[NETWORK_POLICIES, None].is_complete = False
+    stage.cache.feeds[LIMIT_RANGES, None].is_complete = False
     await stage.catch_up()
     assert await stage.read() == {}
 
@@ -160,30 +160,30 @@ async def test_a_write_that_a_restore_undid_is_forgotten_even_if_the_watch_never
 async def test_only_changes_by_others_are_reported() -> None:
     stage = Stage(0)
     await stage.follow()
-    await stage.cache.apply(policy("demo-0", "own"))
+    await stage.cache.apply(limit_range("demo-0", "own"))
     await stage.catch_up()
     assert stage.reported == []
-    stage.kube.put(NETWORK_POLICIES, policy("demo-1", "of another"))
+    stage.kube.put(LIMIT_RANGES, limit_range("demo-1", "of another"))
     await stage.catch_up()
     assert stage.reported == ["demo-1"]
 
 
 async def test_a_refused_write_brings_the_cache_up_to_date() -> None:
     stage = Stage(0)
-    version = (await stage.cache.apply(policy("demo-0", "first")))["metadata"]["resourceVersion"]
+    version = (await stage.cache.apply(limit_range("demo-0", "first")))["metadata"]["resourceVersion"]
     await stage.follow()
     stage.kube.delay = lambda events: events
     await stage.change_behind_its_back("demo-0")
     with pytest.raises(KubeConflictError):
-        await stage.cache.apply(policy("demo-0", "second"), resource_version=version)
-    live = stage.kube.find(NETWORK_POLICIES, NAMESPACE, "demo-0")
-    assert await stage.cache.get(NETWORK_POLICIES, NAMESPACE, "demo-0") == live
+        await stage.cache.apply(limit_range("demo-0", "second"), resource_version=version)
+    live = stage.kube.find(LIMIT_RANGES, NAMESPACE, "demo-0")
+    assert await stage.cache.get(LIMIT_RANGES, NAMESPACE, "demo-0") == live
 
 
 async def test_an_object_without_our_labels_is_found_by_its_name() -> None:
     stage = Stage(0)
     await stage.follow()
-    service = {**policy("demo", "another's"), "kind": "Service"}
+    service = {**limit_range("demo", "another's"), "kind": "Service"}
     stage.kube.put(SERVICES, service)
     await stage.follow()
     assert await stage.cache.get(SERVICES, NAMESPACE, "demo") is not None
@@ -193,7 +193,7 @@ async def test_an_object_without_our_labels_is_gone_once_it_is_deleted() -> None
     """The watch doesn't report it, so the cache must not keep what a failed write made it read."""
     stage = Stage(0)
     await stage.follow()
-    service = stage.kube.put(SERVICES, {**policy("demo", "another's"), "kind": "Service"})
+    service = stage.kube.put(SERVICES, {**limit_range("demo", "another's"), "kind": "Service"})
     with pytest.raises(KubeConflictError):
         await stage.cache.patch(SERVICES, NAMESPACE, "demo", {}, resource_version="0")
     assert await stage.cache.get(SERVICES, NAMESPACE, "demo") is not None
@@ -210,10 +210,10 @@ async def test_a_missing_object_is_looked_for_once_and_never_overwritten() -> No
     for _ in range(5):
         assert await stage.cache.get(SERVICES, NAMESPACE, "demo") is None
     assert requests == ["get services"]
-    service = {**policy("demo", "another's"), "kind": "Service"}
+    service = {**limit_range("demo", "another's"), "kind": "Service"}
     stage.kube.put(SERVICES, service)
     with pytest.raises(KubeConflictError):
-        await stage.cache.apply({**policy("demo", "ours"), "kind": "Service"})
+        await stage.cache.apply({**limit_range("demo", "ours"), "kind": "Service"})
     found = await stage.cache.get(SERVICES, NAMESPACE, "demo")
     assert found is not None
     assert found["metadata"]["annotations"] == {"text": "another's"}
@@ -222,7 +222,7 @@ async def test_a_missing_object_is_looked_for_once_and_never_overwritten() -> No
 async def test_the_secret_of_a_deleted_cluster_is_forgotten() -> None:
     stage = Stage(0)
     for name in ("former", "other"):
-        stage.kube.put(SECRETS, {**policy(name, f"the password of {name}"), "kind": "Secret"})
+        stage.kube.put(SECRETS, {**limit_range(name, f"the password of {name}"), "kind": "Secret"})
         assert await stage.cache.get(SECRETS, NAMESPACE, name) is not None
         assert "the password of former" in str(vars(stage.cache))
     stage.now_s += 301
@@ -240,7 +240,7 @@ async def test_a_secret_is_read_again_after_five_minutes_or_when_it_was_refused(
 
     stage.kube.before = count
     assert await stage.cache.get(SECRETS, NAMESPACE, "root") is None
-    stage.kube.put(SECRETS, {**policy("root", ""), "kind": "Secret"})
+    stage.kube.put(SECRETS, {**limit_range("root", ""), "kind": "Secret"})
     for _ in range(5):
         assert await stage.cache.get(SECRETS, NAMESPACE, "root") is not None
     assert reads == 2

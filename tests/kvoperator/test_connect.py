@@ -41,7 +41,9 @@ async def test_a_key_that_does_not_fit_its_certificate_is_reported(tmp_path: Pat
     with pytest.raises(MemberError, match=r"Secret one has no valid certificates, or its tls\.key"):
         await connect(WITH_TLS, {**files, "tls.key": new.key_file.read_bytes()})
     with pytest.raises(MemberError, match="Secret one has no valid certificates"):
-        await connect(WITH_TLS, {**files, "ca.crt": b"no certificate", "tls.key": b"no key"})
+        await connect(WITH_TLS, {**files, "ca.crt": b"no certificate", "tls.key": old.key_file.read_bytes()})
+    with pytest.raises(MemberError, match=r"Secret one has no valid key in tls\.key"):
+        await connect(WITH_TLS, {**files, "tls.key": b"no key"})
 
 
 async def test_a_password_that_is_no_text_is_reported() -> None:

@@ -1,8 +1,11 @@
 """The operator and its Kubernetes client, with a real kube-apiserver."""
 
 import itertools
+import json
 import os
+import re
 import signal
+import ssl
 import subprocess
 import sys
 import time
@@ -16,10 +19,14 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, LEASES, KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.errors import KubeConflictError, KubeRefusedError, LeadershipLostError
+from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.services import headless_service
 from kvoperator.model.names import ANNOTATION_HANDOVERS, common_labels
 from kvoperator.runtime.leader import Leadership
+from kvtest.documents import blocks
 from kvtest.operator.apiserver import ApiServer
+from kvtest.operator.kube_client import Connection
+from kvtest.plugin import Plugin
 from kvtest.ports import free_port
 from kvtest.waiting import DEADLINE_S, wait_until
 
@@ -412,3 +419,84 @@ def test_a_missing_setting_is_named() -> None:
     )
     assert done.returncode == 2
     assert "KVOPERATOR_NODE_IMAGE is not set" in done.stderr
+
+
+def team_namespaces(api_server: ApiServer) -> tuple[str, str]:
+    names = unique("team"), unique("other")
+    for name in names:
+        assert api_server.request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})[0] == 201
+    return names
+
+
+def wait_for_invalid_spec(api_server: ApiServer, path: str) -> str:
+    def message() -> str:
+        # The answer is not parsed: it may be nested too deeply for Python.
+        with Connection(api_server) as connection:
+            text = connection.opened_stream(path).read().decode()
+        found = re.search(r'"message":"([^"]*)","observedGeneration":\d+,"reason":"SpecInvalid"', text)
+        return found[1] if found else ""
+
+    wait_until(message, what="the status names the mistake")
+    return message()
+
+
+@pytest.mark.slow
+@pytest.mark.outside
+def test_a_path_gets_no_password_of_another_namespace(api_server: ApiServer, tmp_path: Path) -> None:
+    team, other = team_namespaces(api_server)
+    secret = {"metadata": {"name": "shared"}, "stringData": {"username": "root", "password": "of-the-other"}}
+    assert api_server.request("POST", f"/api/v1/namespaces/{other}/secrets", secret)[0] == 201
+    for name, reference in (("mine", f"../../{other}/secrets/shared"), ("ordinary", "own")):
+        manifest = cluster(name, {"auth": {"managed": True, "secretName": reference}})
+        assert api_server.request("POST", CLUSTERS.path(team), manifest)[0] == 201
+    with operators(api_server, tmp_path, "one", namespaces=f"{team},{other}"):
+        assert "not a path" in wait_for_invalid_spec(api_server, CLUSTERS.path(team, "mine"))
+    secrets = read(api_server, f"/api/v1/namespaces/{team}/secrets")["items"]
+    assert b"of-the-other" not in [value for one in secrets for value in content_of(one).values()]
+
+    (search,) = (
+        one.text
+        for one in blocks("sh")
+        if one.document == "CHANGELOG.md" and "kvsnapshots,statefulsets" in one.text
+    )
+    found = Plugin(tmp_path, api_server.kubeconfig()).shell(search).text
+    assert [line for line in found.splitlines() if f" {team}/" in line] == [f"KVCluster {team}/mine"]
+
+
+@pytest.mark.slow
+@pytest.mark.outside
+def test_deeply_nested_objects_hold_up_no_other_team(api_server: ApiServer, tmp_path: Path) -> None:
+    team, other = team_namespaces(api_server)
+    context = ssl.create_default_context(cafile=api_server.ca_file)
+
+    def send(method: str, path: str, manifest: dict[str, Any], nested: str = "") -> None:
+        headers = {"Authorization": f"Bearer {api_server.token}", "Content-Type": "application/json"}
+        body = json.dumps(manifest).replace('"NESTED"', nested).encode()
+        request = urllib.request.Request(api_server.url + path, body, headers, method=method)
+        urllib.request.urlopen(request, context=context).close()
+
+    def misbehave(name: str) -> None:
+        deep = cluster(name, {"podTemplate": {"spec": {"affinity": {"x": "NESTED"}}}})
+        send("POST", CLUSTERS.path(team), deep, "[" * 9990 + "]" * 9990)
+        entry = {"manager": "team", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1"}
+        metadata = {"name": name, "managedFields": [entry | {"fieldsV1": "NESTED"}]}
+        fields = '{"f:a":' * 9900 + "{}" + "}" * 9900
+        send("POST", CLAIMS.path(team), claim(name) | {"metadata": metadata}, fields)
+
+    misbehave("listed")
+    try:
+        with operators(api_server, tmp_path, "one", namespaces=f"{team},{other}") as (operator,):
+            wait_until(operator.is_leading, what="the operator leads")
+            misbehave("watched")
+            for name in ("listed", "watched"):
+                message = wait_for_invalid_spec(api_server, CLUSTERS.path(team, name))
+                assert message == "spec.podTemplate must be nested at most 64 levels deep"
+            assert api_server.request("POST", CLUSTERS.path(other), cluster("demo"))[0] == 201
+            workload = f"/apis/apps/v1/namespaces/{other}/statefulsets/demo"
+            wait_until(lambda: read(api_server, workload), what="the other team's cluster is created")
+            assert operator.stop() == 0
+    finally:
+        send("DELETE", CLUSTERS.path(team), {})  # other tests parse lists of all namespaces
+    log = operator.log.read_text()
+    assert f'"object": "{team}/watched"' in log
+    assert "failed" not in log

@@ -60,23 +60,22 @@ async def test_a_watch_is_resumed_only_if_it_ended_on_time(end: str, monkeypatch
     assert names == (["lost"] if end == "on time" else ["new"])
 
 
-async def test_an_event_that_is_too_long_for_a_line_arrives_with_the_next_list() -> None:
-    items = []
+async def test_a_very_long_event_does_not_interrupt_the_watch() -> None:
+    def event(name: str, version: str, text: str) -> str:
+        metadata = {"name": name, "namespace": "apps", "uid": name, "resourceVersion": version}
+        obj = {"apiVersion": CLUSTERS.api_version, "metadata": metadata, "spec": {"version": text}}
+        return json.dumps({"type": "ADDED", "object": obj}) + "\n"
 
     async def answer(request: web.Request) -> web.StreamResponse:
         if "watch" not in request.query:
-            return web.json_response({"metadata": {"resourceVersion": str(1 + len(items))}, "items": items})
-        metadata = {"name": "large", "namespace": "apps", "uid": "1", "resourceVersion": "2"}
-        items[:] = [{"spec": "private" * 2**20, "metadata": metadata}]
-        return web.Response(text=json.dumps({"type": "ADDED", "object": items[0]}) + "\n")
+            return web.json_response({"metadata": {"resourceVersion": "1"}, "items": []})
+        return web.Response(text=event("large", "2", "private" * 2**20) + event("small", "3", "1"))
 
     app = web.Application()
     app.router.add_get("/{path:.*}", answer)
     async with TestServer(app, host="127.0.0.1") as server:
         kube = KubeClient(Configuration(host=str(server.make_url("")).rstrip("/")))
         feed = WatchedFeed(kube, CLUSTERS, None, lambda *_: None)
-        for _ in range(2):
-            with pytest.raises(KubeError, match=r"LineTooLong$"):
-                await feed.follow()
+        await feed.follow()
         await kube.close()
-    assert [one["metadata"]["name"] for one in await feed.list("apps", {}, "")] == ["large"]
+    assert [one["metadata"]["name"] for one in await feed.list("apps", {}, "")] == ["large", "small"]

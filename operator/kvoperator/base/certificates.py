@@ -4,7 +4,6 @@ import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
@@ -12,6 +11,8 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from kvoperator.model.memo import memoized
 
 __all__ = [
     "CLIENT",
@@ -33,8 +34,6 @@ _BACKDATED_S: Final = 300
 """A certificate is valid from this long before it is issued, because the nodes' clocks may be behind."""
 _SECRET_SYNC_S: Final = 180
 """The kubelet may take two minutes to update a mounted Secret."""
-_CACHE_SIZE: Final = 2048
-"""Every pass over a cluster asks about the same certificates, at most five."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +73,7 @@ def make_authority(common_name: str, *, now_s: float, lifetime_s: float) -> KeyP
     return _pair(builder.sign(key, hashes.SHA256()), key)
 
 
-@lru_cache(maxsize=_CACHE_SIZE)
+@memoized
 def is_foreign_authority(certificate: bytes) -> bool:
     """Whether the certificate is intact, and `make_authority` has not made it."""
     try:
@@ -127,7 +126,7 @@ def issue(
     return _pair(builder.sign(signer, hashes.SHA256()), key)
 
 
-@lru_cache(maxsize=_CACHE_SIZE)
+@memoized
 def certificate_info(pair: KeyPair) -> CertificateInfo | None:
     """None if the certificate or the key is damaged, or if they don't belong together."""
     try:
@@ -148,7 +147,7 @@ def certificate_info(pair: KeyPair) -> CertificateInfo | None:
     )
 
 
-@lru_cache(maxsize=_CACHE_SIZE)
+@memoized
 def is_issued_by(certificate: bytes, authority: bytes) -> bool:
     try:
         issuer = x509.load_pem_x509_certificate(authority)

@@ -13,7 +13,7 @@ from kvoperator.clients.archiver import AskArchiver, ask_archiver
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.connect import ConnectMembers
 from kvoperator.clients.events import EventRecorder
-from kvoperator.clients.kube import KubeApi, Labels, Manifest, ResourceType
+from kvoperator.clients.kube import Labels, Manifest, ResourceType, WatchableApi
 from kvoperator.clients.nodes import Zones
 from kvoperator.clients.pod_judge import PodJudge
 from kvoperator.model.consent import ConsentPolicy
@@ -39,7 +39,7 @@ class Tools:
     """The clients and settings that all passes share."""
 
     cache: Cache
-    kube: KubeApi
+    kube: WatchableApi
     """The API server itself, for reads that must be up to date."""
     connect: ConnectMembers
     events: EventRecorder

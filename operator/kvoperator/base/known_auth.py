@@ -6,9 +6,10 @@ explain the revision, nobody else has changed anything, and all earlier checks s
 
 import asyncio
 from collections import Counter
+from collections.abc import Container
 from dataclasses import replace
 from math import inf
-from typing import NamedTuple
+from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 from kvoperator.clients.accounts import AccountsApi
@@ -17,6 +18,10 @@ from kvoperator.model.permissions import covers
 from kvoperator.model.users import Identity, identity_of_role
 
 __all__ = ["KnownAuth"]
+
+_MAX_BYTES: Final = 8 << 20
+"""For the permissions of a cluster's accounts that have no KVUser."""
+_PERMISSION_BYTES: Final = 200
 
 
 class _Stamp:
@@ -136,8 +141,12 @@ class KnownAuth:
         """The result of `read_roles`, if it still holds."""
         return None if self._unread_roles else self._roles
 
-    async def read_roles(self, accounts: AccountsApi) -> dict[str, auth.Permissions]:
-        """All roles, the accounts' with their permissions. After a failure, the next call continues."""
+    async def read_roles(self, accounts: AccountsApi, wanted: Container[str]) -> dict[str, auth.Permissions]:
+        """All roles, the accounts' with their permissions. After a failure, the next call continues.
+
+        Only the roles in ``wanted`` have a KVUser. A member could invent any number of others, so beyond
+        a limit those stay unread, which doesn't delay their removal.
+        """
         roles, listing = self._roles, self._listing
         if roles is None:
             roles = {role: {} for role in await accounts.roles()}
@@ -146,11 +155,19 @@ class KnownAuth:
                     self._unread_roles[role] = _Stamp()
             if self._listing is listing:
                 self._roles = roles
+        others_bytes = sum(_bytes_in(roles[role]) for role in roles if role not in wanted)
         for role, stamp in list(self._unread_roles.items()):
             if (permissions := await accounts.permissions_of(role)) is None:
                 roles.pop(role, None)
-            else:
+            elif role in wanted or (others_bytes := others_bytes + _bytes_in(permissions)) <= _MAX_BYTES:
                 roles[role] = permissions
+            else:
+                roles.setdefault(role, {})
+                continue
             if self._unread_roles.get(role) is stamp:
                 del self._unread_roles[role]
         return roles
+
+
+def _bytes_in(permissions: auth.Permissions) -> int:
+    return sum(len(start) + len(end) + _PERMISSION_BYTES for start, end in permissions)

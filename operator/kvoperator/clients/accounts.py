@@ -1,9 +1,9 @@
 """Reads and changes the users, roles and quotas of a cluster."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import asdict
-from typing import Final, Protocol, assert_never
+from typing import Final, Protocol, TypeVar, assert_never
 
 from kvclient import KvClientError
 from kvclient._services.quotas import NoQuotasError
@@ -22,6 +22,9 @@ __all__ = ["AccountsApi", "accounts_of"]
 _FULL_OR_FENCED: Final = (StatusCode.RESOURCE_EXHAUSTED, StatusCode.FAILED_PRECONDITION)
 _FULLEST_PREFIXES: Final = 5000
 """The most that members list."""
+_MAX_ROLES: Final = 50_000
+_MAX_ENTRIES: Final = 10_000
+"""Of any other list in an answer. A team chooses the members' image, and so their answers."""
 _FULL_RATIO: Final = 0.95
 """A quota counts as full from this ratio. Members refuse the write that would exceed a byte limit, so usage
 seldom reaches the limit exactly."""
@@ -30,6 +33,8 @@ _ACCESS: Final[dict[int, auth.Access]] = {
     auth_pb2.Permission.WRITE: "write",
     auth_pb2.Permission.READWRITE: "readwrite",
 }
+
+_T = TypeVar("_T")
 
 
 class AccountsApi(Protocol):
@@ -70,6 +75,12 @@ async def accounts_of(client: Client) -> AsyncIterator[AccountsApi]:
             raise MemberError(str(error)) from error
 
 
+def _at_most(count: int, what: str, listed: Sequence[_T]) -> Sequence[_T]:
+    if len(listed) > count:
+        raise MemberError(f"the members list more than {count} {what}")
+    return listed
+
+
 class _Accounts:
     def __init__(self, client: Client) -> None:
         self._auth = client.auth
@@ -89,11 +100,11 @@ class _Accounts:
         return True
 
     async def roles(self) -> frozenset[str]:
-        return frozenset((await self._auth.roles()).roles)
+        return frozenset(_at_most(_MAX_ROLES, "roles", (await self._auth.roles()).roles))
 
     async def roles_of(self, user: str) -> frozenset[str] | None:
         try:
-            return frozenset((await self._auth.user(user)).roles)
+            return frozenset(_at_most(_MAX_ROLES, "roles", (await self._auth.user(user)).roles))
         except KvClientError as error:
             if error.text == "etcdserver: user name not found":
                 return None
@@ -107,7 +118,8 @@ class _Accounts:
                 return None
             raise
         return {
-            (permission.key, permission.range_end): _ACCESS[permission.permType] for permission in answer.perm
+            (permission.key, permission.range_end): _ACCESS[permission.permType]
+            for permission in _at_most(_MAX_ENTRIES, f"permissions of {role}", answer.perm)
         }
 
     async def change(self, change: auth.AuthChange) -> None:
@@ -143,10 +155,11 @@ class _Accounts:
 
     async def quotas(self) -> StoredQuotas:
         try:
-            listed = (await self._quotas.list()).rules
+            listed = _at_most(_MAX_ENTRIES, "quota rules", (await self._quotas.list()).rules)
         except NoQuotasError:
             return StoredQuotas()  # setting a rule fails, and says why
-        usages = (await self._quotas.usage(limit=_FULLEST_PREFIXES)).usages if listed else ()
+        fullest = (await self._quotas.usage(limit=_FULLEST_PREFIXES)).usages if listed else ()
+        usages = _at_most(_MAX_ENTRIES, "prefixes with quotas", fullest)
         rules = (
             QuotaRule(
                 as_text(rule.prefix),

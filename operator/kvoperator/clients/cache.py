@@ -8,10 +8,14 @@ instead. A feed holds the copies of one type, like an informer in client-go.
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Final
 
+from cachetools import LRUCache
+
 from kvoperator.clients.feeds import Feed, HandledFeed, Key, OptionalFeed, WatchedFeed, key_of
+from kvoperator.clients.intake import size_of
 from kvoperator.clients.kube import (
     CLAIMS,
     CLUSTERS,
@@ -36,6 +40,7 @@ from kvoperator.clients.kube import (
     has_labels,
     resource_of,
 )
+from kvoperator.clients.scope import check_read
 from kvoperator.errors import (
     KubeConflictError,
     KubeError,
@@ -64,6 +69,8 @@ _MAX_AGE_S: Final = {SECRETS: 300.0, EVENTS: 10.0, NAMESPACES: 10.0}
 list all of them, which the operator may lack. There are many Events, and they are needed only while something
 is wrong."""
 _RECENT_S: Final = 10.0
+_MAX_RESPONSE_BYTES: Final = 32 << 20
+"""Of all such objects together: about 8,000 ordinary Secrets."""
 _OWN_SECRETS: Final = {"app.kubernetes.io/managed-by": FIELD_MANAGER}
 
 _MAX_ABSENCE_S: Final = 10.0
@@ -119,7 +126,9 @@ class Cache:
         """Set whenever a watch had to begin with a list, as after a restart of the API server."""
         self._kube = kube
         self._clock = clock
-        self._responses: dict[tuple[ResourceType, str, str], tuple[float, list[Manifest]]] = {}
+        self._responses = LRUCache[tuple[ResourceType, str, str], tuple[float, list[Manifest]]](
+            _MAX_RESPONSE_BYTES, getsizeof=size_of
+        )
         """Answers to requests for objects that are not watched, and when they arrived."""
         self._pruned_s = clock()
         self._absent_s: dict[tuple[ResourceType, str, str], float] = {}
@@ -133,15 +142,18 @@ class Cache:
 
     def everywhere(self, resource: ResourceType) -> Sequence[Manifest]:
         """The known objects of this type in all namespaces."""
+        check_read(resource.kind, None)
         return [
             obj for (kind, _), feed in self._all_feeds.items() if kind is resource for obj in feed.known()
         ]
 
     def known_in(self, resource: ResourceType, namespace: str) -> Sequence[Manifest]:
+        check_read(resource.kind, namespace)
         return self._feed(resource, namespace).known_in(namespace)
 
     def known_pod(self, namespace: str, name: str) -> Manifest | None:
         """The last copy of a pod. This sends no request."""
+        check_read(PODS.kind, namespace)
         return self._feed(PODS, namespace).last_known(namespace, name)
 
     def watches_secrets(self, namespace: str) -> bool:
@@ -188,6 +200,7 @@ class Cache:
         return self._optional.get((resource, None)) or self._optional.get((resource, namespace))
 
     async def _optional_copy(self, resource: ResourceType, namespace: str, name: str) -> Manifest | None:
+        check_read(resource.kind, namespace)
         feed = self._optional_feed(resource, namespace)
         return await feed.get((namespace, name)) if feed is not None and feed.is_usable else None
 
@@ -229,6 +242,7 @@ class Cache:
     # -- KubeApi ---------------------------------------------------------------
 
     async def get(self, resource: ResourceType, namespace: str, name: str) -> Manifest | None:
+        check_read(resource.kind, namespace)
         if resource is NAMESPACES and (copy := await self._optional_copy(resource, namespace, name)):
             return copy
         if resource in (SECRETS, NAMESPACES):
@@ -272,12 +286,11 @@ class Cache:
         # Also forget old answers that nobody asks for again, such as the Secrets of deleted clusters.
         if now_s - self._pruned_s >= _RECENT_S:
             self._pruned_s = now_s
-            self._responses = {
-                key: answer
-                for key, answer in self._responses.items()
-                if now_s - answer[0] < _MAX_AGE_S[key[0]]
-            }
-        self._responses[resource, namespace, name] = now_s, objects
+            for key, (read_s, _) in list(self._responses.items()):
+                if now_s - read_s >= _MAX_AGE_S[key[0]]:
+                    del self._responses[key]
+        with suppress(ValueError):  # it is larger than the whole cache
+            self._responses[resource, namespace, name] = now_s, objects
         return objects
 
     def forget_secrets(self, namespace: str) -> None:
@@ -288,6 +301,7 @@ class Cache:
     async def list(
         self, resource: ResourceType, namespace: str, *, labels: Labels | None = None, stem: str = ""
     ) -> list[Manifest]:
+        check_read(resource.kind, namespace)
         if resource is EVENTS:
             return await self._read_unwatched(resource, namespace)
         return await self._feed(resource, namespace).list(namespace, labels or {}, stem)
@@ -360,7 +374,7 @@ class Cache:
         feed = self._feed(resource, namespace)
         try:
             written = await request
-        except KubeError:
+        except (KubeError, asyncio.CancelledError):
             # The cached copy may be stale now. Either the write succeeded and its response was lost, or it
             # was rejected because the copy was already out of date.
             feed.mark_stale((namespace, name))

@@ -6,15 +6,19 @@ import shutil
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from operator import attrgetter
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+from cachetools import LRUCache
 from kvclient.tokens import Credentials
+from kvnode.pem import plain_certificates, plain_key
 
 from kvoperator.clients.addresses import PodAddresses
 from kvoperator.clients.kube import SECRETS, KubeApi
 from kvoperator.clients.member import MemberApi, MemberClient
 from kvoperator.clients.member_logins import MemberLogins
+from kvoperator.clients.pem_limits import is_usable_key
 from kvoperator.clients.tls import client_context
 from kvoperator.errors import MemberError, SecretMissingError
 from kvoperator.model.spec import EffectiveSpec
@@ -27,6 +31,23 @@ ConnectMembers = Callable[[str, EffectiveSpec], Awaitable[MemberApi]]
 _FILES: Final = ("ca.crt", "tls.crt", "tls.key")
 _UNUSED_S: Final = 3600.0
 """Files that no pass has asked for in this time belong to a deleted cluster."""
+_MAX_FOLDER_BYTES: Final = 128 << 20
+"""Of all files together: about 10,000 ordinary clusters."""
+_BLOCK_BYTES: Final = 4096
+
+
+class _Folder(NamedTuple):
+    digest: str
+    path: Path
+    size_bytes: int
+
+
+class _Folders(LRUCache[tuple[str, str], _Folder]):
+    """By the namespace and name of the Secret."""
+
+    def __delitem__(self, key: tuple[str, str]) -> None:
+        shutil.rmtree(self[key].path, ignore_errors=True)
+        super().__delitem__(key)
 
 
 class MemberConnector:
@@ -43,7 +64,7 @@ class MemberConnector:
         self._kube = kube
         self._logins = MemberLogins(clock)
         self._directory: Path | None = None
-        self._folders_by_secret: dict[tuple[str, str], tuple[str, Path]] = {}
+        self._folders = _Folders(_MAX_FOLDER_BYTES, getsizeof=attrgetter("size_bytes"))
         self._used_secrets: set[tuple[str, str]] = set()
         self._last_cleanup_s = clock()
 
@@ -86,14 +107,23 @@ class MemberConnector:
             content["ca.crt"] += f"\n{more_authorities}".encode()
         digest = hashlib.sha256(b"\0".join(content[file] for file in _FILES)).hexdigest()
         self._used_secrets.add((namespace, name))
-        cached = self._folders_by_secret.get((namespace, name))
-        if cached is not None and cached[0] == digest:
-            return cached[1]
+        cached = self._folders.get((namespace, name))
+        if cached is not None and cached.digest == digest:
+            return cached.path
+        if not is_usable_key(content["tls.key"]):
+            raise MemberError(
+                f"Secret {name} has no valid key in tls.key: it must be an ECDSA, Ed25519 or RSA key "
+                "of at most 16384 bits, without a password"
+            )
+        # OpenSSL gets only what was checked. It might find another key or other certificates in the files.
+        content = {
+            file: plain_key(text) if file == "tls.key" else b"".join(plain_certificates(text))
+            for file, text in content.items()
+        }
         if self._directory is None:
             # mkdtemp makes the folder private. It is in the pod's own /tmp and disappears with the pod.
             self._directory = Path(tempfile.mkdtemp(prefix="kvoperator-tls-"))
-        folder = self._directory / f"{namespace}_{name}_{digest[:12]}"
-        folder.mkdir(mode=0o700, exist_ok=True)
+        folder = Path(tempfile.mkdtemp(dir=self._directory))
         for file, text in content.items():
             (folder / file).write_bytes(text)
         try:
@@ -103,15 +133,15 @@ class MemberConnector:
             raise MemberError(
                 f"Secret {name} has no valid certificates, or its tls.key doesn't fit its tls.crt: {error}"
             ) from error
-        if cached is not None:
-            shutil.rmtree(cached[1], ignore_errors=True)
-        self._folders_by_secret[namespace, name] = (digest, folder)
+        self._folders.pop((namespace, name), None)
+        size_bytes = sum(len(text) + _BLOCK_BYTES for text in content.values())
+        self._folders[namespace, name] = _Folder(digest, folder, size_bytes)
         return folder
 
     def _delete_unused(self) -> None:
         if self._clock() - self._last_cleanup_s > _UNUSED_S:
-            for key in self._folders_by_secret.keys() - self._used_secrets:
-                shutil.rmtree(self._folders_by_secret.pop(key)[1], ignore_errors=True)
+            for key in self._folders.keys() - self._used_secrets:
+                del self._folders[key]
             self._used_secrets = set()
             self._last_cleanup_s = self._clock()
 

@@ -16,9 +16,9 @@ from typing import Final
 
 from kvnode.backoff import Backoff
 
+from kvoperator.clients.intake import size_of, whole
 from kvoperator.clients.kube import (
     CLAIMS,
-    CLUSTERS,
     NAMESPACES,
     SECRETS,
     Labels,
@@ -35,6 +35,7 @@ from kvoperator.errors import (
     KubeUnavailableError,
 )
 from kvoperator.model.names import OPERATED_LABELS
+from kvoperator.model.reading import EXCESS
 
 __all__ = ["Feed", "HandledFeed", "Key", "OptionalFeed", "WatchedFeed", "key_of"]
 
@@ -136,14 +137,14 @@ class Feed:
         cached = self._objects.get(key)
         if cached is not None and "kind" not in cached:  # `_trim` has kept only its identity
             return await self._kube.get(self._resource, *key)
-        return cached
+        return cached and whole(cached)
 
     async def list(self, namespace: str, labels: Labels, stem: str) -> list[Manifest]:
         await self._refresh(
             [key for key in self._stale if key[0] == namespace and (not stem or stem_of(key[1]) == stem)]
         )
         objects = (self._objects[key] for key in self._objects.keys_of(namespace, stem))
-        return [obj for obj in objects if has_labels(obj, labels)]
+        return [whole(obj) for obj in objects if has_labels(obj, labels)]
 
     def known(self) -> tuple[Manifest, ...]:
         return tuple(self._objects.values())
@@ -156,7 +157,14 @@ class Feed:
 
     def report_all(self) -> None:
         for obj in self.known():
+            self._report(obj)
+
+    def _report(self, obj: Manifest) -> None:
+        try:
             self._on_change(self._resource, obj)
+        except Exception:  # one object's fault must not end the watch on all
+            details = {"type": self._resource.kind, "object": "/".join(key_of(obj))}
+            logger.exception("could not handle a change of an object", extra=details)
 
     def learn(self, obj: Manifest) -> None:
         """Store an object that the API server returned to a request."""
@@ -248,7 +256,7 @@ class Feed:
         if before is None or after is None or _content(before) != _content(after):
             for obj in (before, after):
                 if obj is not None:
-                    self._on_change(self._resource, obj)
+                    self._report(obj)
 
 
 class WatchedFeed(Feed):
@@ -264,6 +272,12 @@ class WatchedFeed(Feed):
             except KubeError as error:
                 backoff.grow()
                 logger.warning("watch failed", extra={"type": self._resource.plural, "error": str(error)})
+            except Exception:
+                self.is_complete = False
+                backoff.grow()
+                logger.exception(
+                    "watch failed with an unexpected error", extra={"type": self._resource.plural}
+                )
             # Many feeds fail at once when the API server restarts. They must not all come back at once.
             await asyncio.sleep(backoff.pause_s * random.uniform(0.5, 1.0))
 
@@ -373,24 +387,19 @@ def _version(obj: Manifest | None) -> int:
 
 
 def _trim(obj: Manifest) -> Manifest:
-    """What the cache keeps of an object. ``managedFields`` would take half of its memory."""
+    """What the cache keeps of an object that `clients.intake` has admitted."""
     kind, metadata = obj.get("kind"), obj["metadata"]
-    if kind == NAMESPACES.kind:
+    if kind == NAMESPACES.kind and EXCESS not in obj:
         return {
             "kind": kind,
             "metadata": {key: metadata[key] for key in (*_IDENTITY, "labels") if key in metadata},
         }
-    if kind == SECRETS.kind and len(text := repr(obj)) > _MAX_SECRET_BYTES:
-        return {"metadata": {key: metadata[key] for key in (*_IDENTITY, "labels")}, "hash": hash(text)}
+    if kind == SECRETS.kind and size_of(obj) > _MAX_SECRET_BYTES:
+        return {"metadata": {key: metadata[key] for key in (*_IDENTITY, "labels")}, "hash": hash(repr(obj))}
     if kind == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
         # Other programs may have tens of thousands of claims. It is enough to know that they exist.
         return {"metadata": {key: obj["metadata"][key] for key in _IDENTITY}}
-    if kind == CLUSTERS.kind:
-        return {**obj, "metadata": dict(metadata)}  # `model.requests` needs to know who has set a request
-    return {
-        **obj,
-        "metadata": {key: value for key, value in obj["metadata"].items() if key != "managedFields"},
-    }
+    return obj
 
 
 def _content(obj: Manifest) -> Manifest:

@@ -1,14 +1,17 @@
 """The part of the Kubernetes API that the operator uses: read, watch, apply, guarded patch and delete.
 
 Objects are plain dicts, because the `kubernetes` package's models take more memory than the rest of the
-operator. `KubeApi` is the interface; tests implement it with a fake API server.
+operator. `KubeApi` is the interface; tests implement it with a fake API server. Each request passes
+`clients.scope`, and each object in an answer passes `clients.intake`.
 """
 
 import json
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
+from math import inf
 from typing import Any, Final, Protocol
 from urllib.parse import quote
 
@@ -17,7 +20,10 @@ from aiohttp.http import HttpProcessingError
 from kubernetes.aio.client import ApiClient
 from kubernetes.aio.config import ConfigException
 
+from kvoperator.clients.intake import admit, whole
+from kvoperator.clients.json_stream import read_list, read_objects
 from kvoperator.clients.login import Configuration
+from kvoperator.clients.scope import check_read, check_write
 from kvoperator.errors import (
     KubeConflictError,
     KubeError,
@@ -72,7 +78,8 @@ _TIMEOUT_S: Final = 15.0
 _CONNECTIONS: Final = 8
 """Connections for requests. asyncio keeps a buffer of 256 KiB for each."""
 _PAGE: Final = 500
-"""Objects in one answer to a list. Larger answers take much memory for a moment."""
+"""Objects in one answer to a list."""
+_CHUNK_BYTES: Final = 64 << 10
 _WATCH_S: Final = (300, 600)
 """The API server ends each watch after a random time in this range, so that its replicas share the load."""
 _SILENCE_S: Final = 90.0
@@ -92,6 +99,8 @@ class ResourceType:
     kind: str
     listed_fields: str = ""
     """Field selector for all list requests."""
+    max_listed: float = inf
+    """A list ends after this many objects. Only for a type that no decision depends on."""
 
     def __post_init__(self) -> None:
         _BY_KIND.setdefault(self.kind, self)
@@ -131,7 +140,7 @@ RESOURCE_QUOTAS: Final = ResourceType("v1", "resourcequotas", "ResourceQuota")
 NAMESPACES: Final = ResourceType("v1", "namespaces", "Namespace")
 SECRETS: Final = ResourceType("v1", "secrets", "Secret")
 # A namespace can have thousands of Events. The operator reads only warnings.
-EVENTS: Final = ResourceType("v1", "events", "Event", "type=Warning")
+EVENTS: Final = ResourceType("v1", "events", "Event", "type=Warning", max_listed=5000)
 DISRUPTION_BUDGETS: Final = ResourceType("policy/v1", "poddisruptionbudgets", "PodDisruptionBudget")
 NETWORK_POLICIES: Final = ResourceType("networking.k8s.io/v1", "networkpolicies", "NetworkPolicy")
 JOBS: Final = ResourceType("batch/v1", "jobs", "Job")
@@ -253,8 +262,9 @@ class KubeClient:
         await self._watching_client.close()
 
     async def get(self, resource: ResourceType, namespace: str, name: str) -> Manifest | None:
+        check_read(resource.kind, namespace)
         try:
-            return await self._call("GET", resource.path(namespace, name))
+            return whole(await self._call("GET", resource.path(namespace, name)))
         except KubeNotFoundError:
             return None
 
@@ -265,27 +275,34 @@ class KubeClient:
             return obj if not stem or stem_of(obj["metadata"]["name"]) == stem else {}
 
         items, _version = await self.list_all(resource, namespace, labels or {}, trim)
-        return [item for item in items if item]
+        return [whole(item) for item in items if item]
 
     async def list_all(
         self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
     ) -> Listing:
+        check_read(resource.kind, namespace)
+        # The API server leaves out the type of listed objects.
+        kind = {"apiVersion": resource.api_version, "kind": resource.kind}
+        path = resource.path(namespace)
+        # A page of large objects takes long, so only a silence is a failure.
+        timeout = aiohttp.ClientTimeout(total=None, connect=_TIMEOUT_S, sock_read=_TIMEOUT_S)
         items: list[Manifest] = []
         params = {"labelSelector": _selector(labels), "limit": str(_PAGE)}
         if resource.listed_fields:
             params["fieldSelector"] = resource.listed_fields
         while True:
-            page = await self._call("GET", resource.path(namespace), params=params)
-            # The API server leaves out the type of listed objects.
-            kind = {"apiVersion": resource.api_version, "kind": resource.kind}
-            items.extend(trim({**kind, **item}) for item in page.get("items") or ())
+            response = await self._send(self._client, "GET", path, params=params, timeout=timeout)
+            with _body_of(response, f"GET {path}") as chunks:
+                page = await read_list(chunks, lambda item: trim(admit({**kind, **item})))
+            items += page["items"]
             params["continue"] = page["metadata"].get("continue") or ""
-            if not params["continue"]:
+            if not params["continue"] or len(items) >= resource.max_listed:
                 return items, int(page["metadata"]["resourceVersion"])
 
     async def watch(
         self, resource: ResourceType, namespace: str | None, labels: Labels, since: int
     ) -> AsyncIterator[Manifest]:
+        check_read(resource.kind, namespace)
         path = resource.path(namespace)
         duration_s = random.randint(*_WATCH_S)
         started_s = time.monotonic()
@@ -298,23 +315,15 @@ class KubeClient:
         }
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=_TIMEOUT_S, sock_read=_SILENCE_S)
         response = await self._send(self._watching_client, "GET", path, params=params, timeout=timeout)
-        try:
-            async for line in response.content:
-                event: Manifest = json.loads(line)
-                if event["type"] == "ERROR":
-                    status = event["object"]
-                    raise _error("WATCH", path, int(status.get("code") or 500), json.dumps(status))
-                yield event
-        except TimeoutError as error:
-            raise KubeUnavailableError(f"WATCH {path}: no event in {_SILENCE_S} s", code=410) from error
-        except HttpProcessingError as error:
-            # An event is too long for one line. The list that follows has no such limit. The error's text
-            # quotes the event, which may be a Secret.
-            raise KubeUnavailableError(f"WATCH {path}: {type(error).__name__}", code=0) from None
-        except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise KubeUnavailableError(f"WATCH {path}: {error!r}", code=0) from error
-        finally:
-            response.close()
+        with _body_of(response, f"WATCH {path}") as chunks:
+            try:
+                async for event in read_objects(chunks):
+                    if event["type"] == "ERROR":
+                        status = event["object"]
+                        raise _error("WATCH", path, int(status.get("code") or 500), json.dumps(status))
+                    yield {**event, "object": admit({"kind": resource.kind, **event["object"]})}
+            except TimeoutError as error:
+                raise KubeUnavailableError(f"WATCH {path}: no event in {_SILENCE_S} s", code=410) from error
         # An API server ends its watches early when it stops, and the next one may have a restored store.
         # With 410, the caller lists again. The margin is for the server's own timer, which ends a bit early.
         if time.monotonic() - started_s < 0.9 * duration_s:
@@ -324,7 +333,7 @@ class KubeClient:
         metadata = dict(manifest["metadata"])
         if resource_version is not None:
             metadata["resourceVersion"] = resource_version
-        path = resource_of(manifest).path(metadata["namespace"], metadata["name"])
+        path = _written_path(resource_of(manifest), metadata["namespace"], metadata["name"])
         return await self._call(
             "PATCH",
             path,
@@ -336,13 +345,15 @@ class KubeClient:
     async def create(
         self, resource: ResourceType, namespace: str, manifest: Manifest, *, is_dry_run: bool = False
     ) -> Manifest:
-        return await self._call("POST", resource.path(namespace), manifest, params=_write_params(is_dry_run))
+        return await self._call(
+            "POST", _written_path(resource, namespace), manifest, params=_write_params(is_dry_run)
+        )
 
     async def replace(
         self, resource: ResourceType, manifest: Manifest, *, is_dry_run: bool = False
     ) -> Manifest:
         metadata = manifest["metadata"]
-        path = resource.path(metadata["namespace"], metadata["name"])
+        path = _written_path(resource, metadata["namespace"], metadata["name"])
         return await self._call("PUT", path, manifest, params=_write_params(is_dry_run))
 
     async def patch(
@@ -365,7 +376,7 @@ class KubeClient:
         body = {**patch, "metadata": metadata} if metadata else patch
         return await self._call(
             "PATCH",
-            resource.path(namespace, name, subresource),
+            _written_path(resource, namespace, name, subresource),
             body,
             params={"fieldManager": FIELD_MANAGER},
             content_type="application/merge-patch+json",
@@ -390,7 +401,7 @@ class KubeClient:
         if grace_s is not None:
             options["gracePeriodSeconds"] = grace_s
         try:
-            await self._call("DELETE", resource.path(namespace, name), options)
+            await self._call("DELETE", _written_path(resource, namespace, name), options)
         except KubeNotFoundError:
             return
 
@@ -407,11 +418,9 @@ class KubeClient:
         response = await self._send(
             self._client, method, path, body, params=params, content_type=content_type, timeout=timeout
         )
-        try:
-            answer: Manifest = await response.json()
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
-            raise KubeUnavailableError(f"{method} {path}: {error!r}", code=0) from error
-        return answer
+        with _body_of(response, f"{method} {path}") as chunks:
+            (answer,) = [obj async for obj in read_objects(chunks)]
+        return admit(answer)
 
     async def _send(
         self,
@@ -442,6 +451,23 @@ class KubeClient:
         except (aiohttp.ClientError, TimeoutError, OSError, ConfigException) as error:
             raise KubeUnavailableError(f"{method} {path}: {error!r}", code=0) from error
         raise _error(method, path, response.status, text)
+
+
+@contextmanager
+def _body_of(response: aiohttp.ClientResponse, request: str) -> Iterator[AsyncIterator[bytes]]:
+    try:
+        yield response.content.iter_chunked(_CHUNK_BYTES)
+    except (aiohttp.ClientError, HttpProcessingError, TimeoutError, OSError, ValueError) as error:
+        raise KubeUnavailableError(f"{request}: {type(error).__name__}: {error}", code=0) from error
+    finally:
+        response.close()  # after a complete answer, the connection is back in its pool already
+
+
+def _written_path(
+    resource: ResourceType, namespace: str, name: str | None = None, subresource: str = ""
+) -> str:
+    check_write(resource.kind, namespace)
+    return resource.path(namespace, name, subresource)
 
 
 def _new_api_client(configuration: Configuration, connections: int) -> ApiClient:

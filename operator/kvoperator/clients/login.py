@@ -102,7 +102,9 @@ async def _use_kubeconfig(configuration: Configuration, paths: str) -> None:
     configuration.refresh_api_key_hook = renew
 
 
-def authorized_session(configuration: Configuration) -> aiohttp.ClientSession:
+def authorized_session(
+    configuration: Configuration, response_class: type[aiohttp.ClientResponse] = aiohttp.ClientResponse
+) -> aiohttp.ClientSession:
     """Return a session with this login for code that makes its own requests."""
 
     async def authorize(
@@ -119,4 +121,5 @@ def authorized_session(configuration: Configuration) -> aiohttp.ClientSession:
         connector=aiohttp.TCPConnector(ssl=context, limit=0),
         middlewares=[authorize],
         proxy=configuration.proxy,
+        response_class=response_class,
     )

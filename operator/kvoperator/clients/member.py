@@ -8,6 +8,7 @@ import asyncio
 import copy
 import logging
 import re
+import ssl
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -39,6 +40,7 @@ from kvoperator.clients.addresses import PodAddresses
 from kvoperator.clients.ailments import ailment_of, lost_by, until_read_fails, wait_unless_lost
 from kvoperator.clients.following import FollowingApi, following_of
 from kvoperator.clients.member_logins import MemberLogins
+from kvoperator.clients.pod_http import ask_pod
 from kvoperator.clients.tls import client_config, client_context
 from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError
 from kvoperator.model.observed import Ailment, ClusterId, MemberId, Membership, MemberStatus, MemberView
@@ -56,6 +58,10 @@ _SILENT_S: Final = 2 * _HTTP_FALLBACK_S
 """After this time without any answer, a member that its leader has lost too gets no more time."""
 _WRITE_TIMEOUT_S: Final = 8.0
 """Longer than an election, so that a change requested during one still reaches the new leader."""
+_MAX_ANSWER_BYTES: Final = 256 << 10
+_MAX_ACCOUNTS_BYTES: Final = 4 << 20
+"""For the lists of roles and quotas. A team chooses the members' image, and so their answers."""
+_MAX_MEMBERS: Final = 1000
 
 _AUTH_PROBLEM: Final = (
     "authentication is on, and the members refuse the operator ({}). Put the username and password of a user "
@@ -234,21 +240,26 @@ class MemberClient:
         self._logins = logins or MemberLogins()
         self._credentials = credentials
         self._tls_directory = tls_directory
+        self._context: ssl.SSLContext | None = None
         self._tls = None if tls_directory is None else client_config(tls_directory)
 
-    def _client(self, endpoints: Sequence[str], timeout_s: float) -> Client:
-        make = partial(self._new_client, endpoints)
+    def _client(
+        self, endpoints: Sequence[str], timeout_s: float, max_answer_bytes: int = _MAX_ANSWER_BYTES
+    ) -> Client:
+        make = partial(self._new_client, endpoints, max_answer_bytes)
         if self._credentials is None:
             return make(timeout_s)
         return self._logins.client(make, endpoints, self._credentials, timeout_s)
 
-    def _new_client(self, endpoints: Sequence[str], timeout_s: float) -> Client:
+    def _new_client(self, endpoints: Sequence[str], max_answer_bytes: int, timeout_s: float) -> Client:
         return Client(
             endpoints,
             tls=self._tls,
             credentials=self._credentials,
             timeout_s=timeout_s,
-            connecting=ConnectionOptions(dial_timeout_s=_DIAL_TIMEOUT_S, tunnel=self._addresses),
+            connecting=ConnectionOptions(
+                dial_timeout_s=_DIAL_TIMEOUT_S, tunnel=self._addresses, max_receive_bytes=max_answer_bytes
+            ),
         )
 
     def _as_user(self, credentials: Credentials | None) -> "MemberClient":
@@ -361,8 +372,10 @@ class MemberClient:
             if status.is_learner:
                 return _Answer(status=status)
             # A linearizable list proves a quorum, and that this member has applied all earlier writes.
-            membership = _membership(await client.cluster.list_members(endpoint=endpoint))
-            return _Answer(status=replace(status, is_linearizable=True), membership=membership)
+            listed = await client.cluster.list_members(endpoint=endpoint)
+            if len(listed.members) > _MAX_MEMBERS:
+                return _Answer(status=status, problem=f"{endpoint} lists more than {_MAX_MEMBERS} members")
+            return _Answer(status=replace(status, is_linearizable=True), membership=_membership(listed))
         except KvClientError as error:
             logger.debug("member did not answer", extra={"endpoint": endpoint, "error": str(error)})
             if _is_access_refused(error):
@@ -383,16 +396,17 @@ class MemberClient:
                 return None
 
     def _http(self) -> aiohttp.ClientSession:
-        context = None if self._tls_directory is None else client_context(self._tls_directory)
+        if self._tls_directory is not None and self._context is None:
+            self._context = client_context(self._tls_directory)  # slow with a system's whole bundle of CAs
         timeout = aiohttp.ClientTimeout(total=_READ_TIMEOUT_S)
-        connector = aiohttp.TCPConnector(ssl=context or True, resolver=self._addresses)
+        connector = aiohttp.TCPConnector(ssl=self._context or True, resolver=self._addresses)
         return aiohttp.ClientSession(connector=connector, timeout=timeout)
 
     async def release(self, endpoint: str) -> Release | None:
-        session = self._http()
         try:
-            async with session, session.get(f"{endpoint}/metrics", raise_for_status=True) as response:
-                metrics = await response.text()
+            async with self._http() as session:
+                lines = ("kvnode_version", "kvnode_cluster_feature_level")
+                _, metrics = await ask_pod(session, f"{endpoint}/metrics", lines=lines)
         except (aiohttp.ClientError, TimeoutError, OSError):
             return None
         version = re.search(r'^kvnode_version\{version="([\w.+-]{1,64})"', metrics, re.MULTILINE)
@@ -405,14 +419,12 @@ class MemberClient:
 
         When the quorum is lost, the applied index helps the user choose the member to recover from.
         """
-        session = self._http()
         try:
-            async with session, session.post(f"{endpoint}/v3/maintenance/status", json={}) as response:
-                if response.status != HTTPStatus.OK:
-                    return response.status, None
-                text = await response.text()
-                answer = Parse(text, rpc_pb2.StatusResponse(), ignore_unknown_fields=True)
-                return response.status, _status(answer)
+            async with self._http() as session:
+                code, text = await ask_pod(session, f"{endpoint}/v3/maintenance/status", body={})
+            if code != HTTPStatus.OK:
+                return code, None
+            return code, _status(Parse(text, rpc_pb2.StatusResponse(), ignore_unknown_fields=True))
         except (aiohttp.ClientError, TimeoutError, OSError, ParseError) as error:
             logger.debug(
                 "member returned no status over HTTP", extra={"endpoint": endpoint, "error": str(error)}
@@ -422,7 +434,9 @@ class MemberClient:
     def accounts(
         self, endpoints: Sequence[str], credentials: Credentials | None
     ) -> AbstractAsyncContextManager[AccountsApi]:
-        return accounts_of(self._as_user(credentials)._client(endpoints, _WRITE_TIMEOUT_S))
+        return accounts_of(
+            self._as_user(credentials)._client(endpoints, _WRITE_TIMEOUT_S, _MAX_ACCOUNTS_BYTES)
+        )
 
     def following(self, endpoints: Sequence[str]) -> AbstractAsyncContextManager[FollowingApi]:
         return following_of(self._client(endpoints, _WRITE_TIMEOUT_S))

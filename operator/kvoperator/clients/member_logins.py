@@ -19,6 +19,7 @@ from kvnode.status import StatusCode
 __all__ = ["MemberLogins"]
 
 _LOGIN_TIMEOUT_S: Final = 20.0
+_MAX_TOKEN_LENGTH: Final = 16 << 10
 _UNUSED_S: Final = 300.0
 """By default, members forget a token that is unused for this long."""
 
@@ -87,9 +88,12 @@ async def _log_in(make: _MakeClient, user: Credentials) -> str | KvClientError:
     """Return the token or the error. If it raised, asyncio would log each error that no pass retrieves."""
     try:
         async with make(_LOGIN_TIMEOUT_S) as client:
-            return await client.auth.authenticate(user.user, user.password)
+            token = await client.auth.authenticate(user.user, user.password)
     except KvClientError as error:
         return error
+    if len(token) > _MAX_TOKEN_LENGTH:
+        return KvClientError("the member's token is too long", code=StatusCode.RESOURCE_EXHAUSTED)
+    return token
 
 
 def _has_transient_failure(login: asyncio.Task[str | KvClientError]) -> bool:

@@ -32,7 +32,7 @@ from kvoperator.errors import KubeConflictError, KubeNotFoundError, KubeRefusedE
 from kvoperator.model import names
 from kvoperator.model.network import member_labels, policies_for
 from kvoperator.model.observed import ChildKind, Observed
-from kvoperator.model.reading import SpecError
+from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.spec import AutoCompaction, parse_cluster_spec
 
 __all__ = ["migrate_cluster", "migrate_snapshot", "readable"]
@@ -99,6 +99,9 @@ async def migrate_cluster(tools: Tools, cluster: Manifest, history: PassHistory)
     """
     if history.is_migrated:
         return False
+    reader = Reader(cluster["spec"], "spec")
+    for field in cluster["spec"]:
+        reader.value(field)  # it raises if the cache lacks a field's content, which a patch could overwrite
     observed = await observe_objects(tools.cache, cluster, tools.default_images, tools.clock())
     spec = readable(cluster)["spec"]
     if await _has_first_defaults(tools.cache, observed):

@@ -43,13 +43,14 @@ from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.planner import Plan, context_of, plan
 from kvoperator.cluster.plan.report.status import report_invalid
 from kvoperator.cluster.plan.steps.drain import may_return, put_back
-from kvoperator.cluster.status import expire_users_match, write_status
+from kvoperator.cluster.status import expire_users_match, report_unread, write_status
 from kvoperator.errors import (
     KubeConflictError,
     KubeError,
     KubeNotFoundError,
     KubeRefusedError,
     LeadershipLostError,
+    LimitError,
     OperatorError,
 )
 from kvoperator.model.actions import BriefAction
@@ -133,6 +134,10 @@ class _Pass:
             )
             await self._end_drains()
             return delay_s
+        except LimitError as error:
+            await self._handle_failed_read(error)
+            await report_unread(self._tools, self._cluster, str(error))
+            return _RETRY_INVALID_S
         except KubeError as error:
             await self._handle_failed_read(error)
             raise

@@ -6,7 +6,9 @@ from typing import Any, Final
 from kvoperator.base.kind import Tools
 from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event
+from kvoperator.clients.feeds import key_of
 from kvoperator.clients.kube import CLUSTERS, Manifest
+from kvoperator.model import conditions
 from kvoperator.model.conditions import (
     Condition,
     ConditionType,
@@ -19,7 +21,7 @@ from kvoperator.model.edits import edit_fields
 from kvoperator.model.risk import STATUS_REFRESH_S, unchecked
 from kvoperator.model.status import ClusterStatus, from_timestamp, to_timestamp
 
-__all__ = ["expire_users_match", "write_status"]
+__all__ = ["expire_users_match", "report_unread", "write_status"]
 
 _ALWAYS_REPORTED: Final = (Reason.SHARED_NODE, Reason.SHARED_ZONE)
 """Reasons that get an Event even though their conditions have `Trait.QUIET`.
@@ -63,6 +65,20 @@ async def expire_users_match(tools: Tools, cluster: Manifest, why: str) -> None:
     if new != list(old):
         merged = merge_conditions(old, new, now_text=to_timestamp(tools.clock()))
         await _patch_status(tools, cluster, {"conditions": [one.to_json() for one in merged]})
+
+
+async def report_unread(tools: Tools, cluster: Manifest, why: str) -> None:
+    """Show that an object which the operator refuses to read holds the cluster up."""
+    cluster = await tools.cache.get(CLUSTERS, *key_of(cluster)) or cluster
+    generation = cluster["metadata"].get("generation", 0)
+    old = parse_conditions((cluster.get("status") or {}).get("conditions") or ())
+    new = {one.type: one for one in unchecked(old, why)}
+    for kind, holds in ((ConditionType.READY, False), (ConditionType.DEGRADED, True)):
+        new[kind] = conditions.condition(kind, holds, Reason.REFUSED, why, generation=generation)
+    merged = merge_conditions(old, list(new.values()), now_text=to_timestamp(tools.clock()))
+    if list(merged) != list(old):
+        patch = {"conditions": [one.to_json() for one in merged], "observedGeneration": generation}
+        await _patch_status(tools, cluster, patch)
 
 
 async def _patch_status(tools: Tools, cluster: Manifest, patch: Manifest) -> None:

@@ -15,6 +15,7 @@ __all__ = [
     "policies_for",
     "read_allow_list",
     "selects",
+    "summarized",
 ]
 
 
@@ -115,6 +116,21 @@ def policies_for(
     return tuple(sorted(matching, key=lambda match: match.name))
 
 
+def summarized(spec: _Json) -> _Json:
+    """A short spec of a policy, from which `policies_for` concludes the same."""
+    rules = filter(_has_peer_port, spec.get("ingress") or ())
+    clusters = dict.fromkeys(_cluster_of_peer(peer) for rule in rules for peer in rule.get("from") or [{}])
+    # Of any two, at least one isn't the cluster in question.
+    peers = [
+        {} if cluster is None else {"podSelector": {"matchLabels": {names.LABEL_CLUSTER: cluster}}}
+        for cluster in list(clusters)[:2]
+    ]
+    return {
+        **{key: spec[key] for key in ("podSelector", "policyTypes") if key in spec},
+        "ingress": [{"from": peers}] if peers else [],
+    }
+
+
 def _is_own(metadata: _Json, cluster: str) -> bool:
     """Whether the operator made the policy. The user may have a policy with the same name."""
     return metadata["name"] == names.headless_name(cluster) and (
@@ -151,7 +167,8 @@ def _has_peer_port(rule: _Json) -> bool:
 
 
 def _admits_non_members(rule: _Json, cluster: str) -> bool:
-    return any(
-        peer.keys() != {"podSelector"} or _cluster_of(peer["podSelector"]) != cluster
-        for peer in rule.get("from") or [{}]
-    )
+    return any(_cluster_of_peer(peer) != cluster for peer in rule.get("from") or [{}])
+
+
+def _cluster_of_peer(peer: _Json) -> str | None:
+    return _cluster_of(peer["podSelector"]) if peer.keys() == {"podSelector"} else None

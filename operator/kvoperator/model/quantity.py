@@ -24,8 +24,10 @@ _SUFFIXES: Final = {
     "Pi": Decimal(2) ** 50,
     "Ei": Decimal(2) ** 60,
 }
-#: A longer exponent could overflow `Decimal`, or take minutes to become an integer.
-_QUANTITY: Final = re.compile(r"([+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]{1,3})?)([a-zA-Z]*)")
+#: Longer numbers could overflow `Decimal`, or take minutes to become an integer.
+_QUANTITY: Final = re.compile(
+    r"([+-]?(?:[0-9]{1,64}(?:\.[0-9]{0,64})?|\.[0-9]{1,64})(?:[eE][+-]?[0-9]{1,3})?)([a-zA-Z]{0,2})"
+)
 
 
 def parse_quantity(text: str | int | float) -> Decimal:

@@ -15,6 +15,7 @@ from kvoperator.model.users import qualified_name
 __all__ = [
     "CLUSTER_OWNER",
     "GRANT_OWNER",
+    "MAX_ENTRIES_BYTES",
     "QuotaCheck",
     "QuotaRule",
     "StoredQuotas",
@@ -24,6 +25,8 @@ __all__ = [
     "read_user_quotas",
 ]
 
+MAX_ENTRIES_BYTES: Final = 600 << 10
+"""Of `status.quotas.users`, as JSON: room for 3,000 KVUsers. etcd stores objects of at most 1.5 MiB."""
 CLUSTER_OWNER: Final = "KVCluster"
 """The owner of the rules in a KVCluster's spec.
 

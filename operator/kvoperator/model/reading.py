@@ -1,17 +1,24 @@
 """Reads fields of a custom resource with type checks. Errors name the field."""
 
 from collections.abc import Iterable, Mapping
+from typing import Final
 
 from kvoperator.model.names import is_name
 
-__all__ = ["Reader", "SpecError"]
+__all__ = ["EXCESS", "Reader", "SpecError"]
+
+EXCESS: Final = "kvcluster.dev/excess"
+"""Marks a value that was too large or too deep to keep. The mark's value is the requirement."""
+_MAX_QUOTED: Final = 300
 
 
 class SpecError(ValueError):
     """A field of a spec has an invalid value."""
 
     def __init__(self, field: str, value: object, requirement: str) -> None:
-        actual = "" if value is None else f" is {value!r}; it"
+        quoted = repr(value)
+        quoted = quoted if len(quoted) <= _MAX_QUOTED else f"{quoted[:_MAX_QUOTED]}..."
+        actual = "" if value is None else f" is {quoted}; it"
         super().__init__(f"{field}{actual} must be {requirement}")
         self.field = field
         self.value = value
@@ -43,7 +50,10 @@ class Reader:
 
     def value(self, name: str) -> object | None:
         self._read_fields.add(name)
-        return self._values.get(name)
+        value = self._values.get(name)
+        if isinstance(value, dict) and EXCESS in value:
+            raise SpecError(self.path(name), None, str(value[EXCESS]))
+        return value
 
     def section(self, name: str) -> "Reader":
         value = self.value(name)

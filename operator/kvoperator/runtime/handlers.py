@@ -15,6 +15,7 @@ from kvoperator.clients.cache import Cache
 from kvoperator.clients.kube import ResourceType
 from kvoperator.clients.login import Configuration, authorized_session
 from kvoperator.model.names import GROUP
+from kvoperator.runtime.kopf_intake import AdmittedResponse
 
 __all__ = ["configure", "make_registry"]
 
@@ -51,7 +52,7 @@ def make_registry(
 
     @kopf.on.login(registry=registry)
     async def login(**_: Any) -> kopf.AiohttpSession:
-        session = await sessions.enter_async_context(authorized_session(configuration))
+        session = await sessions.enter_async_context(authorized_session(configuration, AdmittedResponse))
         return kopf.AiohttpSession(server=configuration.host, aiohttp_session=session)
 
     for resource in {resource for resource, _ in cache.handled}:

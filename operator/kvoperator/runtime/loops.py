@@ -11,7 +11,9 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from kvoperator.base.kind import Dependent, Kind, Tools
+from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLUSTERS, Manifest, ResourceType
+from kvoperator.clients.scope import confined_to
 from kvoperator.errors import KubeError, LeadershipLostError
 
 __all__ = ["Key", "Runtime"]
@@ -23,8 +25,11 @@ Key = tuple[str, str]
 
 _RETRY_UNAVAILABLE_S: Final = 2.0
 _RETRY_BUG_S: Final = 10.0
-_STUCK_S: Final = 120.0
-"""A pass that takes longer is stuck: every request in it has its own, far shorter deadline."""
+_DEADLINE_S: Final = 60.0
+"""A pass is cancelled after this time, as when a member is slow with each of many requests. That is safe,
+because the operator may be killed between any two steps. The next pass continues."""
+_STUCK_S: Final = 2 * _DEADLINE_S
+"""A pass that even ignores its cancellation shows a fault of the process."""
 
 
 class _Loops:
@@ -88,6 +93,7 @@ class Runtime:
         self._on_lost = on_lost
         self._running_since: dict[object, float] = {}
         self._cache = tools.cache
+        self._events = tools.events
         self._reconcilers = {kind.resource: kind.make_reconciler(tools) for kind in kinds}
         self._dependents = {
             resource: reconciler
@@ -96,6 +102,8 @@ class Runtime:
         }
         self._queues = WeakValueDictionary[object, asyncio.Semaphore]()
         self._queue_slots = max(concurrency // 4, 1)
+        # One team's slow objects leave some slots to the others.
+        self._namespace_slots = max(concurrency - self._queue_slots, 1)
         self._loops = {
             # Each kind has its own slots, so that slow passes of one kind don't hold up the others.
             kind.resource: _Loops(
@@ -143,10 +151,11 @@ class Runtime:
             queue = self._queues.setdefault(
                 await dependent.queue_of(*key), asyncio.Semaphore(self._queue_slots)
             )
-        async with queue or contextlib.nullcontext(), slots:
+        share = self._queues.setdefault((resource, key[0]), asyncio.Semaphore(self._namespace_slots))
+        async with queue or contextlib.nullcontext(), share, slots:
             self._running_since[slots, key] = started_s = time.monotonic()
             try:
-                delay_s = await self._reconcilers[resource].run_pass(*key)
+                delay_s = await self._run_until_deadline(resource, key)
             finally:
                 del self._running_since[slots, key]
         if resource is CLUSTERS:
@@ -156,12 +165,25 @@ class Runtime:
         # Back off under load: wait at least as long as this pass had to queue for a slot.
         return None if delay_s is None else max(delay_s, started_s - queued_s)
 
+    async def _run_until_deadline(self, resource: ResourceType, key: Key) -> float | None:
+        try:
+            async with asyncio.timeout(_DEADLINE_S) as deadline:
+                return await self._reconcilers[resource].run_pass(*key)
+        except TimeoutError:
+            if not deadline.expired():
+                raise
+        if obj := await self._cache.get(resource, *key):
+            message = f"the operator did not finish within {_DEADLINE_S:.0f} s, and will continue later"
+            await self._events.post(obj, Event(reason="DeadlineExceeded", message=message, is_warning=True))
+        return _RETRY_BUG_S
+
     async def _run_pass_safely(
         self, resource: ResourceType, slots: asyncio.Semaphore, key: Key
     ) -> float | None:
         """Run a pass and handle its errors. An error must not end the loop: nothing would start it again."""
         try:
-            delay_s = await self._run_pass(resource, slots, key)
+            with confined_to(key[0]):
+                delay_s = await self._run_pass(resource, slots, key)
         except LeadershipLostError as error:
             self._on_lost(str(error))
             return _RETRY_BUG_S

@@ -54,6 +54,8 @@ class Watches:
                 await feed.relist()
             except KubeError as error:
                 logger.warning("list failed", extra={"type": resource.plural, "error": str(error)})
+            except Exception:
+                logger.exception("list failed with an unexpected error", extra={"type": resource.plural})
         refused = {namespace for (_, namespace), feed in feeds.items() if not feed.is_complete}
         return {namespace for _, namespace in feeds} - refused
 

@@ -22,6 +22,7 @@ from kvoperator.errors import (
     KubeNotFoundError,
     KubeRefusedError,
     KubeUnavailableError,
+    LimitError,
 )
 from kvoperator.manifests.agent import target_of
 from kvoperator.manifests.metadata import is_owned_by
@@ -215,7 +216,7 @@ class SnapshotReconciler:
             return None, f"KVCluster {name} is still being created"
         try:
             spec = await read_effective_spec(self._cache, cluster, self._default_images, self._clock())
-        except SpecError as error:
+        except (SpecError, LimitError) as error:
             return None, f"KVCluster {name}: {error}"
         available = next(
             (condition for condition in previous.conditions if condition.type == "Available"), None

@@ -17,11 +17,19 @@ async def refresh_mounts(tools: Tools, secret: Manifest) -> None:
     """
     metadata = secret["metadata"]
     patch = {"metadata": {"annotations": {ANNOTATION_SECRET_VERSION: metadata["resourceVersion"]}}}
-    for pod in await tools.kube.list(PODS, metadata["namespace"]):
-        if any(_has_secret(volume, metadata["name"]) for volume in pod["spec"].get("volumes") or ()):
-            await tools.guard.confirm(is_harmless=True)
-            with suppress(KubeError):  # this pod gets the Secret at the usual time
-                await tools.kube.patch(PODS, metadata["namespace"], pod["metadata"]["name"], patch)
+    pods, _ = await tools.kube.list_all(
+        PODS, metadata["namespace"], {}, lambda pod: _name_if_it_mounts(pod, metadata["name"])
+    )
+    for pod in filter(None, pods):
+        await tools.guard.confirm(is_harmless=True)
+        with suppress(KubeError):  # this pod gets the Secret at the usual time
+            await tools.kube.patch(PODS, metadata["namespace"], pod["name"], patch)
+
+
+def _name_if_it_mounts(pod: Manifest, secret: str) -> Manifest:
+    """The namespace may have many large pods, and one above the operator's limit has no spec."""
+    volumes = pod.get("spec", {}).get("volumes") or ()
+    return {"name": pod["metadata"]["name"]} if any(_has_secret(one, secret) for one in volumes) else {}
 
 
 def _has_secret(volume: Manifest, name: str) -> bool:

@@ -53,4 +53,9 @@ def quota_problem(user: Manifest, cluster: UserCluster) -> tuple[Reason, str] | 
         return (_REASONS[entry["reason"]], entry["message"]) if entry["reason"] in _REASONS else None
     if not user["spec"].get("quotas"):
         return None
+    if cluster.omits_user_quotas:
+        message = (
+            f"KVCluster {cluster.name} has no room to report on so many KVUsers with quotas. Delete some"
+        )
+        return Reason.QUOTA_PENDING, message
     return Reason.QUOTA_PENDING, f"KVCluster {cluster.name} has not set the quotas yet"

@@ -18,7 +18,7 @@ __all__ = ["Plugin", "Running"]
 _LAUNCHER = """#!{python}
 import sys
 sys.path[:0] = {sources!r}
-sys.modules.update(kopf=None, kubernetes=None, prometheus_client=None)  # as without the extra "operator"
+sys.modules.update(cachetools=None, kopf=None, kubernetes=None, prometheus_client=None)  # no extra "operator"
 from {module} import {function}
 {function}()
 """

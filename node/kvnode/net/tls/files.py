@@ -1,8 +1,8 @@
 """Reads a member's files of certificates, keys and revocation lists."""
 
+import warnings
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
-from functools import lru_cache
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvnode import pem
@@ -19,6 +19,9 @@ __all__ = [
     "read_revoked",
     "trusts_any",
 ]
+
+#: If more pairs of CAs fit by their names, checking all would take long, so one is assumed to fit.
+_MAX_SIGNATURES = 200
 
 #: Modification time, size and inode of each file.  It changes when a file is replaced.
 Stamp = tuple[tuple[int, int, int], ...]
@@ -85,11 +88,26 @@ def read_revoked(path: Path) -> dict[int, list[set[str]]]:
     return revoked
 
 
-@lru_cache(maxsize=256)
 def trusts_any(trusted: bytes, others: bytes) -> bool:
     """Return whether any CA in ``others`` is in ``trusted`` or issued by a CA in it.  Both are file data."""
     ours, theirs = set(pem.certificates_in(trusted)), set(pem.certificates_in(others))
-    return not ours.isdisjoint(theirs) or any(has_issued(ca, other) for ca in ours for other in theirs)
+    if not ours.isdisjoint(theirs):
+        return True
+    by_subject = _by_name(ours, "subject")
+    issued = _by_name(theirs, "issuer")
+    pairs = [(ca, other) for name in issued for other in issued[name] for ca in by_subject.get(name, ())]
+    return len(pairs) > _MAX_SIGNATURES or any(has_issued(ca, other) for ca, other in pairs)
+
+
+def _by_name(certificates: Iterable[bytes], field: str) -> dict[object, list[bytes]]:
+    from cryptography.x509 import InvalidVersion, load_der_x509_certificate
+
+    groups: dict[object, list[bytes]] = {}
+    for data in certificates:
+        # Some public roots cause deprecation warnings.
+        with suppress(ValueError, InvalidVersion), warnings.catch_warnings(action="ignore"):
+            groups.setdefault(getattr(load_der_x509_certificate(data), field), []).append(data)
+    return groups
 
 
 def has_issued(issuer: bytes, certificate: bytes) -> bool:

@@ -1,13 +1,14 @@
 """Decodes certificates, and builds their chains to a trusted CA by the same rules as the members."""
 
 from collections.abc import Iterator
-from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 from kvnode.pem import certificates_in, keys_in
+
+from kvoperator.model.memo import memoized
 
 __all__ = ["Chain", "chain_to", "decode", "end_s", "has_key_of", "start_s"]
 
@@ -25,7 +26,7 @@ def end_s(certificate: x509.Certificate) -> float:
     return certificate.not_valid_after_utc.timestamp()
 
 
-@lru_cache(maxsize=1024)
+@memoized
 def decode(content: bytes) -> Chain | None:
     """Decode the certificates in a PEM file, or return None if any of them can't be decoded.
 
@@ -40,7 +41,7 @@ def decode(content: bytes) -> Chain | None:
     return certificates
 
 
-@lru_cache(maxsize=1024)
+@memoized
 def has_key_of(content: bytes, certificate: x509.Certificate) -> bool | None:
     """Whether the first key in a file belongs to the certificate. None if there is no usable key."""
     try:
@@ -68,7 +69,7 @@ def chain_to(trusted: Chain, presented: Chain, now_s: float) -> Chain:
     return max(_all_chains(trusted, presented), key=rank, default=())
 
 
-@lru_cache(maxsize=1024)
+@memoized
 def _all_chains(trusted: Chain, presented: Chain) -> tuple[Chain, ...]:
     unused = list(presented[1:_MAX_CERTIFICATES])
 

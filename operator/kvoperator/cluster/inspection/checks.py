@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Final
 
 from cryptography import x509
@@ -13,6 +12,7 @@ from kvnode.net.tls.names import describe, is_for, names_of, serves
 from kvoperator.cluster.inspection.chains import Chain, chain_to, decode, end_s, has_key_of, start_s
 from kvoperator.model.conditions import Reason
 from kvoperator.model.inspection import Finding, Inspection
+from kvoperator.model.memo import memoized
 from kvoperator.model.status import to_timestamp
 
 __all__ = ["CertificateUse", "Files", "check"]
@@ -107,7 +107,7 @@ def _check_key(secret: str, files: Files, certificate: x509.Certificate) -> Iter
         yield Finding(Reason.KEY_MISMATCH, message)
 
 
-@lru_cache(maxsize=1024)
+@memoized
 def _check_purpose(use: CertificateUse, certificate: x509.Certificate) -> tuple[Finding, ...]:
     return (*_check_names(use, certificate), *_check_usages(use, certificate))
 

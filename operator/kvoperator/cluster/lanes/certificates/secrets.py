@@ -2,7 +2,6 @@
 
 import base64
 from collections.abc import Mapping
-from functools import lru_cache
 
 from cryptography import x509
 from kvnode.pem import plain_certificates
@@ -14,6 +13,7 @@ from kvoperator.cluster.lanes.certificates.plan import SecretState, Step, Write
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import names
+from kvoperator.model.memo import memoized
 from kvoperator.model.status import from_timestamp, to_timestamp
 
 __all__ = ["changed_content", "state_of"]
@@ -27,7 +27,7 @@ def _pair(secret: Manifest | None, stem: str = "tls") -> KeyPair:
     return KeyPair(_data(secret, f"{stem}.crt"), _data(secret, f"{stem}.key"))
 
 
-@lru_cache(maxsize=1024)
+@memoized
 def _expiries_s(bundle: bytes) -> Mapping[bytes, float]:
     """The readable certificates of a bundle, and when they expire."""
     expiries_s = {}

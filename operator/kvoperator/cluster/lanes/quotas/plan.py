@@ -4,9 +4,11 @@ Each rule names its owner, so the comparison also holds for data that was restor
 another namespace. Its grant in `spec.grants` gives it a prefix, and may set a quota for it.
 """
 
-from collections import defaultdict
+import json
+from collections import Counter, defaultdict
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import accumulate
 from typing import Final
 
 from kvoperator.cluster.lanes.quotas.precedence import MEMBERS_MAX_RULES, EffectiveQuotas
@@ -14,13 +16,15 @@ from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import is_following
-from kvoperator.model.quotas import CLUSTER_OWNER, QuotaCheck, QuotaRule, UserQuotas
+from kvoperator.model.messages import shortened
+from kvoperator.model.quotas import CLUSTER_OWNER, MAX_ENTRIES_BYTES, QuotaCheck, QuotaRule, UserQuotas
 
 __all__ = ["ChangeQuotas", "plan_quotas", "plan_unchecked"]
 
 _RULES_PER_PASS: Final = 50
 """Each rule costs a write, and other work on the cluster waits meanwhile."""
 _MAX_LISTED_RULES: Final = 3
+_MAX_MESSAGE: Final = 512
 
 _Diagnosis = tuple[Reason, str]
 
@@ -160,12 +164,27 @@ def _status_proposal(
             "uid": user.uid,
             "generation": user.generation,
             "reason": why.value,
-            "message": text,
+            "message": shortened(text, _MAX_MESSAGE),
         }
         for user, (why, text) in users
     ]
     condition = context.condition(ConditionType.QUOTAS_READY, status, *cluster_diagnosis)
-    return Proposal(conditions=(condition,), sections={"quotas": {"users": entries}})
+    return Proposal(conditions=(condition,), sections={"quotas": {"users": _fair_share(entries)}})
+
+
+def _fair_share(entries: Sequence[Mapping[str, object]]) -> list[Mapping[str, object]]:
+    """The entries that fit into the status. Those of the namespaces with the most are left out."""
+    used, ranked = Counter[str](), []
+    for number, entry in enumerate(entries):
+        tenant = str(entry["name"]).rpartition("/")[0]
+        used[tenant] += (size := len(json.dumps(entry)))
+        ranked.append((used[tenant], number, size))
+    ranked.sort()
+    totals = accumulate(size for _, _, size in ranked)
+    kept = [
+        number for (_, number, _), total in zip(ranked, totals, strict=True) if total <= MAX_ENTRIES_BYTES
+    ]
+    return [entries[number] for number in sorted(kept)]
 
 
 def _names(rules: Sequence[QuotaRule]) -> str:

@@ -14,6 +14,7 @@ from kvoperator.clients.kube import USERS
 from kvoperator.cluster.act import cluster_accounts, healthy_endpoints
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.lanes.users import plan
+from kvoperator.cluster.lanes.users.ceiling import Wishes
 from kvoperator.cluster.lanes.users.tenants import tenants_section
 from kvoperator.cluster.lanes.users.wishes import read_wishes
 from kvoperator.cluster.lanes.users.withdrawal import Withdrawal
@@ -33,8 +34,7 @@ label that a grant selects, even if the operator may not watch namespaces.
 
 async def _withdraw_and_propose(context: Context, tools: Tools) -> Proposal[plan.AdmitUsers]:
     spec, observed, cache = context.spec, context.observed, tools.cache
-    candidates = candidate_tenants(cache, spec.grants, observed.namespace)
-    wishes = await read_wishes(context, tools, {observed.namespace, *candidates})
+    wishes = await _cached_wishes(context, tools)
     key, wanted = (observed.namespace, observed.name), wishes.own_accounts
     if not healthy_endpoints(context) or awaits_fill(spec.follow, observed.status):
         # The members may come back with other data, in which the same auth revision has other roles.
@@ -46,7 +46,7 @@ async def _withdraw_and_propose(context: Context, tools: Tools) -> Proposal[plan
         # is no need to list the roles.
         return replace(plan.plan_users(context, {}, wishes, plan.Outcome()), sections={"tenants": None})
     try:
-        roles = await _roles(context, tools)
+        roles = await _roles(context, tools, wishes)
     except (MemberError, KubeError) as error:
         return plan.plan_unchecked(context, f"the roles: {error}")
     if is_following(spec.follow, observed.status):
@@ -63,11 +63,18 @@ async def _withdraw_and_propose(context: Context, tools: Tools) -> Proposal[plan
     return replace(proposal, sections={"tenants": tenants}, requeue_after_s=delay_s)
 
 
+async def _cached_wishes(context: Context, tools: Tools) -> Wishes:
+    home = context.observed.namespace
+    return await read_wishes(
+        context, tools, {home, *candidate_tenants(tools.cache, context.spec.grants, home)}
+    )
+
+
 def _known(context: Context, tools: Tools) -> KnownAuth:
     return tools.known_auth[context.observed.namespace, context.observed.name]
 
 
-async def _roles(context: Context, tools: Tools) -> plan.Roles:
+async def _roles(context: Context, tools: Tools, wishes: Wishes) -> plan.Roles:
     """The cluster's roles. Only those that may have changed are read again."""
     known = _known(context, tools)
     if known.roles is not None:
@@ -78,11 +85,11 @@ async def _roles(context: Context, tools: Tools) -> plan.Roles:
                 return roles
     async with await cluster_accounts(context, tools) as accounts:
         await known.read_status(accounts, tools.clock())
-        return await known.read_roles(accounts)
+        return await known.read_roles(accounts, {account.role for account in wishes.kvusers})
 
 
 async def _admit(action: plan.AdmitUsers, context: Context, tools: Tools) -> Sequence[Event]:
-    roles = dict(await _roles(context, tools))
+    roles = dict(await _roles(context, tools, await _cached_wishes(context, tools)))
     namespaces = {
         account.tenant or context.observed.namespace for account in plan.accounts_among(context, roles)
     }

@@ -13,6 +13,8 @@ __all__ = ["tenants_section"]
 
 _MAX_NAMED_USERS: Final = 10
 """Keeps the status and the screen of `kubectl kv status` short."""
+_MAX_NAMES: Final = 4096
+"""Of all tenants together, so that Kubernetes can store the status."""
 
 
 def tenants_section(
@@ -22,12 +24,13 @@ def tenants_section(
     for kvuser in kvusers:
         by_tenant.setdefault(kvuser.tenant, []).append(kvuser.user)
     section = {}
+    named = min(_MAX_NAMED_USERS, _MAX_NAMES // max(len(by_tenant), 1))
     for namespace, grant in grants.items():
         users = sorted(by_tenant.get(namespace, ()))
         section[namespace] = {
             "prefix": grant.prefix,
             "watched": namespace in watched,
             "userCount": len(users),
-            "users": users[:_MAX_NAMED_USERS],
+            "users": users[:named],
         }
     return section or None

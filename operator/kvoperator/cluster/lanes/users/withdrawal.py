@@ -5,12 +5,14 @@ It runs in the lane's own task, so it waits for no status write, no other lane a
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLUSTERS, Manifest
+from kvoperator.clients.scope import Reach, reaching
 from kvoperator.cluster.act import cluster_accounts
 from kvoperator.cluster.lanes.users import plan
 from kvoperator.cluster.lanes.users.ceiling import Wishes, ceiling, may_have_predecessor
@@ -18,10 +20,11 @@ from kvoperator.cluster.lanes.users.wishes import read_wishes
 from kvoperator.cluster.observe import observe_access
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.planner import lets_lanes_act
-from kvoperator.errors import KubeError, MemberError, MemberRefusedError
+from kvoperator.errors import KubeError, LimitError, MemberError, MemberRefusedError
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import auth
 from kvoperator.model.permissions import covers, plan_permissions
+from kvoperator.model.reading import SpecError
 from kvoperator.model.users import Identity, secret_name_of
 
 __all__ = ["Withdrawal"]
@@ -156,7 +159,10 @@ class Withdrawal:
         if self._is_unclaimed(account, live) and self._known.claimant(account) is None:
             # An earlier operator may have made the account, and then failed to write the KVUser's status.
             kvuser = live.kvusers[account]
-            secret = await self._tools.cache.current_secret(namespace, secret_name_of(kvuser))
+            secret = None
+            # Nothing that a tenant writes may keep its account.
+            with reaching(Reach.TENANT, namespace), suppress(LimitError, SpecError):
+                secret = await self._tools.cache.current_secret(namespace, secret_name_of(kvuser))
             if secret is not None and is_owned_by(secret, kvuser["metadata"]["uid"]):
                 self._known.claim(account, kvuser["metadata"]["uid"], present)
         limit = self._ceiling(account, present, live)
