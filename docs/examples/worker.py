@@ -8,20 +8,21 @@ import sys
 import threading
 import time
 
-from kvclient import KvClientError, LockTimeoutError
+from kvclient import KvClientError, LockLostError, LockTimeoutError
 from kvclient.sync import Client
 from kvclient.txn import compare_mod, op_delete
 
 
 def try_job(kv: Client, name: str) -> None:
     # If another worker has this job, don't wait for it, but take the next one.
-    with contextlib.suppress(LockTimeoutError), kv.lock(f"locks/{name}", ttl_s=15, timeout_s=0) as lock:
+    lock = kv.lock(f"locks/{name}", ttl_s=15, timeout_s=0)
+    with contextlib.suppress(LockTimeoutError, LockLostError), lock:
         if job := kv.get(name):  # otherwise another worker has done it
             print(f"doing {job.text}", flush=True)
             time.sleep(0.1)  # do the work here
             # The job stays if this worker has lost its lock, or if somebody has replaced the job.
             is_mine = [lock.held_condition, compare_mod(name, "=", job.mod_revision)]
-            if not kv.txn(is_mine, [op_delete(name)]).succeeded:
+            if not kv.txn(is_mine, [op_delete(name)]):
                 print(f"{name} may be done a second time", file=sys.stderr)
 
 

@@ -47,9 +47,9 @@ def as_bytes(text: str | bytes, name: str = "a key") -> bytes:
     raise TypeError(f"{name} must be str or bytes, not {type(text).__name__}")
 
 
-def as_value(value: str | bytes | None) -> bytes:
-    """Encode a value like `as_bytes`.  None is the empty value."""
-    return b"" if value is None else as_bytes(value, "a value")
+def as_value(value: str | bytes) -> bytes:
+    """Encode a value like `as_bytes`."""
+    return as_bytes(value, "a value")
 
 
 def as_text(key: bytes) -> str:

@@ -7,7 +7,7 @@ import pickle
 import pkgutil
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from types import SimpleNamespace
@@ -130,7 +130,7 @@ def test_resigning_ends_a_waiting_campaign(kv: Client, space: str) -> None:
 
 def test_a_holder_learns_that_its_key_was_deleted(kv: Client, space: str) -> None:
     with (
-        kv.lock(space + "lock", ttl_s=6) as lock,
+        kv.lock(space + "lock", ttl_s=6, raise_if_lost=False) as lock,
         kv.election(space + "deleted", ttl_s=6) as election,
     ):
         election.campaign("me")
@@ -161,18 +161,6 @@ def test_a_lock_that_waits_for_data_says_so(kv: Client, space: str, caplog: pyte
         wait_until(lambda: "users/alice' is deleted, which never" in caplog.text, what="it warns")
         kv.delete(space + "users/alice")
         assert waiting.result()
-
-
-async def test_any_awaited_call_makes_the_client_asynchronous(single: ClusterProcesses, space: str) -> None:
-    async def wrapped(call: Awaitable[object]) -> object:
-        return await call
-
-    for first in (lambda client: client.range(space), lambda client: client.lease.list()):
-        client = Client(single.endpoints, timeout_s=DEADLINE_S)
-        with pytest.warns(DeprecationWarning, match="awaiting"):
-            await first(client)
-        assert await wrapped(client.get(space)) is None
-        await client.close()
 
 
 def test_an_unused_client_can_be_copied(single: ClusterProcesses, space: str) -> None:

@@ -5,11 +5,12 @@ import pickle
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 from kvclient import ClientClosedError, KvClientError, sync
-from kvclient.txn import compare_value, op_delete, op_put
+from kvclient.txn import compare_value, op_delete, op_get, op_put
 from kvtest.commands import call_kvctl
 from kvtest.faulty_relay import FaultyRelay
 from kvtest.processes import ClusterProcesses
@@ -195,13 +196,33 @@ def test_reads_and_previous_values(kv, space):
         assert [record and record.text for record in replaced] == ["old", "new", None]
 
 
-def test_likely_mistakes_keep_their_results_and_warn(kv, space, caplog):
+def test_a_swap_that_detaches_a_lease_unasked_warns(kv, space, caplog):
     a, b, c = (space + name for name in "abc")
     for key in a, b, c:
         kv.put(key, "", ttl_s=600)
-    assert all([kv.compare_and_swap(c, "", "", lease=0), kv.compare_and_swap(c, "", ""), kv.txn()])
-    assert not kv.txn([compare_value(a, "=", "other")]).succeeded
+    assert all([kv.compare_and_swap(c, "", "", lease=0), kv.compare_and_swap(c, "", "")])
     assert not caplog.text
     assert all([kv.compare_and_swap(a, "", ""), kv.compare_and_swap(b, kv.get(b), "")])
-    assert kv.txn([compare_value(a, "=", "other")])
-    assert (caplog.text.count("no longer expires"), caplog.text.count(".succeeded")) == (2, 1)
+    assert caplog.text.count("no longer expires") == 2
+
+
+async def test_a_transaction_is_true_only_if_its_comparisons_held(kv, client, space):
+    kv.put(space, "taken")
+    for value, holds in ("taken", True), ("free", False):
+        parts = [compare_value(space, "=", value)], [op_get(space)], [op_get(space)]
+        for result in kv.txn(*parts), await client.txn(*parts):
+            assert bool(result) is result.succeeded is holds
+            assert result.responses[0].response_range.kvs[0].text == "taken"
+
+
+async def test_none_is_no_value_but_empty_text_is(kv, client, space):
+    kv.put(space, "kept")
+    for write in kv.put, kv.get_and_put, kv.registration, op_put, partial(kv.compare_and_swap, space):
+        with pytest.raises(TypeError, match="a value must be str or bytes, not NoneType"):
+            write(space, None)
+    with pytest.raises(TypeError, match="not NoneType"):
+        await client.put(space, None)
+    assert kv.update(space, lambda _: None).text == "kept"
+    assert kv.get_and_put(space, "").text == "kept"
+    await client.put(space)
+    assert kv.get(space).text == ""

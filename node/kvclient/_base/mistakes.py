@@ -1,13 +1,10 @@
-"""Warns about calls that are almost surely mistakes, but must keep working for existing programs.
+"""Warns about calls that are allowed, but are almost surely mistakes.
 
 The warnings are logged, because the `warnings` module would crash programs that run with ``-Werror``.
 """
 
 import logging
-import sys
 from functools import lru_cache
-
-from kvnode.pb import rpc_pb2
 
 __all__ = [
     "warn_of_denied_receipts",
@@ -45,15 +42,3 @@ def warn_of_dropped_lease(key: str | bytes) -> None:
 @lru_cache(maxsize=256)
 def _warn_once(text: str) -> None:
     logger.warning("%s", text)
-
-
-def _is_true(response: rpc_pb2.TxnResponse) -> bool:
-    if not response.succeeded:
-        caller = sys._getframe(1)
-        place = f"{caller.f_code.co_filename}:{caller.f_lineno}"
-        _warn_once(f"{place}: the result of txn() is true although its comparison failed; test .succeeded")
-    return True
-
-
-# Patched in place: programs rely on getting the protobuf message itself, which can't be subclassed.
-rpc_pb2.TxnResponse.__bool__ = _is_true  # type: ignore[attr-defined]

@@ -65,8 +65,9 @@ class Releases:
 
 
 def in_background(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-    """Start a task that nobody has to keep or to await."""
-    task = asyncio.create_task(work)
+    """Start a task that nobody has to keep or to await.  It first runs after the caller's next ``await``."""
+    # Not create_task: with an eager task factory, it would run before the caller has stored the task.
+    task = asyncio.Task(work, loop=asyncio.get_running_loop())
     _background.add(task)
     task.add_done_callback(forget)
     return task

@@ -126,7 +126,7 @@ class Lock(_InThread, BaseLock):
         ttl_s: int,
         timeout_s: float | None = None,
         on_lost: OnLost | None = None,
-        raise_if_lost: bool = False,
+        raise_if_lost: bool = True,
     ) -> None:
         super().__init__(client, name, ttl_s, timeout_s, _in_new_thread(on_lost), raise_if_lost)
         self._runner = thread
