@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 import traceback
+import weakref
 from dataclasses import dataclass
 
 import pytest
@@ -210,3 +211,18 @@ async def test_dropped_settings_end_but_a_view_with_a_callback_goes_on(client, k
     await until(lambda: gc.collect() >= 0 and not thread.is_alive() and all(map(asyncio.Task.done, tasks)))
     kv.put(space + "low", "1")
     await until(lambda: "1" in seen)
+
+
+async def test_dropped_settings_with_a_function_go_on_until_the_client_closes(single, space):
+    of_thread, of_task = {}, {}
+    async with aio.Client(single.endpoints) as client:
+        with sync.Client(single.endpoints) as kv:
+            dropped = [
+                kv.settings(space, of_thread.update),
+                await client.settings(space, of_task.update).start(),
+            ]
+            references = [weakref.ref(dropped.pop()) for _ in range(2)]
+            gc.collect()
+            kv.put(space + "low", "1")
+            await until(lambda: of_thread == of_task == {"low": "1"})
+    await until(lambda: gc.collect() >= 0 and [reference() for reference in references] == [None, None])

@@ -6,9 +6,13 @@ import threading
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
 from enum import Enum
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Annotated, Any, Literal
+from uuid import UUID
 
 import pytest
 import yaml
@@ -22,12 +26,16 @@ from pydantic import (
     AliasChoices,
     AliasPath,
     AnyUrl,
-    Base64Str,
     BaseModel,
     BeforeValidator,
+    ByteSize,
     ConfigDict,
     Field,
+    FilePath,
+    IPvAnyAddress,
     Json,
+    MongoDsn,
+    PostgresDsn,
     RootModel,
     SecretStr,
     create_model,
@@ -173,7 +181,7 @@ class Db(BaseModel):
     tls: Tls = Tls()
 
 
-PROD = Db(userName="shop", wait_ms=2, zones='["a"]', poolSize=9, tls=Tls(key="hunter2"))
+PROD = Db(userName="shop", zones='["a"]', poolSize=9, tls=Tls(key="hunter2"))
 
 
 @pytest.mark.parametrize("default", [PROD, Field(default_factory=lambda: PROD)], ids=["value", "factory"])
@@ -204,13 +212,16 @@ def test_dataclasses_typed_dicts_and_items_keep_their_other_fields_too():
     assert field(list[Item], [], {"x/0/plain/port": "2"}) == [Item(plain=Plain("prod", 2))]
 
 
-def test_a_validator_that_takes_only_text_does_not_get_the_default_again():
+def test_a_default_that_its_validator_refuses_needs_a_key():
     class Mail(BaseModel):
         to: Annotated[list[str], BeforeValidator(lambda text: text.split(","))] = []
         ports: list[int] = []
 
-    found = field(Mail, Mail(to="a,b"), {"x/ports/0": "25"})
-    assert found == Mail(to="a,b", ports=[25])
+    default = Mail(to="a,b", ports=[1])
+    with pytest.raises(ValueError, match=r"invalid: s/x/to: this key is needed[^;]*$"):
+        field(Mail, default, {"x/ports/0": "25"})
+    assert field(Mail, default, {"x/to": "c,d"}) == Mail(to="c,d", ports=[1])
+    assert field(Mail, Mail(), {"x/ports/0": "25"}) == Mail(ports=[25])
 
 
 class After(BaseModel):
@@ -277,18 +288,16 @@ def test_each_further_item_of_a_list_costs_one_validation_of_its_nested_model():
     assert validations(51) - validations(1) == 50
 
 
-def test_an_edit_keeps_values_that_could_not_be_validated_or_copied_again():
+def test_an_edit_keeps_values_that_could_not_be_copied_or_were_never_validated():
     class Odd(BaseModel, extra="allow"):
         port: int = 1
-        token: Base64Str = Field("", alias="apiToken")
-        wait_ms: Annotated[int, Field(le=60), AfterValidator(lambda seconds: seconds * 1000)] = 0
         name: str = Field(default_factory=str, min_length=1)
         locks: dict = Field(default_factory=lambda: {"a": threading.Lock()})
 
-    default = Odd(apiToken="aGVsbG8=", wait_ms=2, sslmode="require")
+    default = Odd(sslmode="require")
     found = field(Odd, Field(default_factory=lambda: default), {"x/port": "2"})
     assert found == default.model_copy(update={"port": 2})
-    assert (found.token, found.wait_ms, found.sslmode) == ("hello", 2000, "require")
+    assert found.sslmode == "require"
 
 
 def test_a_check_across_fields_sees_the_values_of_the_default():
@@ -333,17 +342,80 @@ NUMBERED = {"x/0": "a", "x/1": "b"}
         (RootModel[list[str]], None, RootModel[list[str]](["a", "b"])),
         (dict[int, str], {5: "c"}, {0: "a", 1: "b"}),
         (Any, None, {"0": "a", "1": "b"}),
-        (Annotated[list[str], BeforeValidator(lambda folder: list(folder.values()))], [], ["a", "b"]),
+        (Annotated[list[str], BeforeValidator(sorted)], [], ["a", "b"]),
     ],
 )
 def test_the_field_decides_whether_numbered_keys_are_a_list(kind, default, expected):
     assert field(kind, default, NUMBERED) == expected
 
 
-def test_a_function_gets_folders_as_dicts_and_a_list_may_have_no_gap():
+def test_a_function_gets_folders_as_dicts():
     assert read(lambda values: values, NUMBERED) == {"x": {"0": "a", "1": "b"}}
+
+
+def test_a_list_closes_the_gap_of_a_deleted_item_but_a_pair_names_it():
+    assert field(list[str], [], {"x/1": "a", "x/10": "c", "x/2": "b"}) == ["a", "b", "c"]
+    with pytest.raises(ValueError, match="s/x/7: Input should be a valid integer"):
+        field(list[int], [], {"x/0": "1", "x/7": "many"})
+    with pytest.raises(ValueError, match="s/x/0: this item is missing"):
+        field(tuple[str, str], None, {"x/1": "a", "x/2": "b"})
     with pytest.raises(ValueError, match="s/x: Input should be a valid list"):
-        field(list[str], [], {"x/0": "a", "x/2": "c"})
+        field(list[str], [], {"x/0": "a", "x/name": "c"})
+
+
+@pytest.mark.parametrize(
+    "kind", [PostgresDsn, MongoDsn, IPv4Address, IPvAnyAddress, FilePath, ByteSize, UUID, Decimal, date]
+)
+def test_null_is_none_for_every_optional_type_that_refuses_the_text(kind):
+    assert field(kind | None, 1, {"x": "null"}) is None
+    assert field(list[kind | None] | int, 1, {"x/3": "~"}) == [None]
+    with pytest.raises(ValueError, match="s/x: "):
+        field(kind, 1, {"x": "null"})
+
+
+def test_a_converted_default_is_never_put_back_unchecked():
+    class Span(BaseModel):
+        low: int = 0
+        high: Annotated[int, AfterValidator(lambda seconds: seconds * 1000)] = 0
+
+        @model_validator(mode="after")
+        def check(self):
+            assert self.low <= self.high
+            return self
+
+    default = Span(low=1, high=5)
+    with pytest.raises(ValueError, match="s/x/high: this key is needed"):
+        field(Span, default, {"x/low": "9000"})
+    assert field(Span, default, {"x/high": "7"}) == Span(low=1, high=7)
+
+
+def test_a_derived_choice_follows_an_edit_which_is_validated_once():
+    calls = []
+
+    class Log(BaseModel):
+        stage: str = "dev"
+        level: Literal["DEBUG", "ERROR"] = "DEBUG"
+
+        @model_validator(mode="before")
+        @classmethod
+        def derive(cls, values):
+            calls.append(values)
+            return {"level": "ERROR" if values.get("stage") == "prod" else "DEBUG", **values}
+
+    last_good = LastGood("s/", create_model("One", log=(Log, Log())))
+    assert last_good.take(state_of({"log/stage": "test"})).log.level == "DEBUG"
+    calls.clear()
+    assert last_good.take(state_of({"log/stage": "prod"})).log.level == "ERROR"
+    assert calls == [{"stage": "prod"}]
+
+
+@pytest.mark.parametrize("schema", [{}, {"type": "model", "renamed": {}}, {"type": "new"}, None])
+def test_plain_keys_work_if_pydantic_changes_its_schema(schema):
+    model = create_model("One", size=(int, 1), tls=(Tls, Tls(cert="own")))
+    model.__pydantic_core_schema__ = schema
+    assert read(model, {"size": "2"}).size == 2
+    with pytest.raises(ValueError, match="s/tls: with this version of pydantic"):
+        read(model, {"tls/key": "new"})
 
 
 def test_a_model_may_contain_itself():

@@ -2,26 +2,25 @@
 
 Keys are only text in folders.  The model's fields decide what they mean: which folder is a list, which key
 has no field, and which default fills the rest of a nested model.  This reads the fields from the model's
-core schema, which has the same form for models, dataclasses and typed dicts, and needs no import of pydantic.
-Validation is left to the model.
+core schema, which has the same form for models, dataclasses and typed dicts.  It makes only the input: every
+value of the settings is the result of the model's own validation.
 """
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections import deque
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from copy import deepcopy
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
-__all__ = ["Folder", "ModelInput", "Names", "shape"]
+from kvclient._recipes.model_defaults import arguments_of, copied, environment_of
+
+__all__ = ["NULLS", "Folder", "ModelInput", "Shaper", "numbered"]
 
 Folder: TypeAlias = dict[str, Any]
-#: The parts of a key, without the prefix of the settings.
-Names: TypeAlias = tuple[str, ...]
 _Schema: TypeAlias = Mapping[str, Any]
-#: The fields of a class by name, each with the places where it looks for its value.
-_Fields: TypeAlias = dict[str, tuple[_Schema, list[list[Any]]]]
 
+NULLS: Final = ("null", "~")
 _ANY: Final[_Schema] = {"type": "any"}
 _LISTS: Final = ("list", "tuple", "set", "frozenset", "deque", "generator")
 _CLASSES: Final = ("model", "dataclass", "typed-dict")
@@ -33,93 +32,96 @@ _WRAPPERS: Final = {
     "json-or-python": "json_schema",  # The other one is often code, which can't be read.
     "lax-or-strict": "lax_schema",
 }
-#: What an import writes for YAML's null, and the types of single values that refuse these texts.
-_NULLS: Final = ("null", "~")
-_NOT_TEXT: Final = ("int", "float", "decimal", "bool", "date", "time", "datetime", "timedelta", "uuid", "url")
 _MISSING: Final = object()
+_UNKNOWN_SCHEMA: Final = "with this version of pydantic, this folder can't be read"
+_CONVERTED_DEFAULT: Final = "this key is needed, because validation would change or refuse its default"
 
 
 @dataclass
 class ModelInput:
-    """What to validate, and what was found while shaping it."""
+    """What to validate, and what was found while shaping it.  Folders have no slash at their end."""
 
     value: Any
     #: The keys and folders that no field reads.
-    ignored: list[Names] = field(default_factory=list)
+    ignored: list[str] = field(default_factory=list)
+    #: The keys and folders for which no right input exists, and why.
+    problems: dict[str, str] = field(default_factory=dict)
     #: Counts the reasons to expect a refusal, to choose among the types of a union.
     misfits: int = 0
-    #: Values from a default that a validator may change a second time, by their attributes and positions.
-    kept: list[tuple[tuple[str | int, ...], object]] = field(default_factory=list)
 
-    def restore_kept(self, result: object) -> None:
-        for (*steps, attribute), value in self.kept:
-            with suppress(AttributeError, LookupError, TypeError):  # A validator has changed the shape.
-                owner: Any = result
-                for step in steps:
-                    if isinstance(owner, Mapping):
-                        owner = list(owner.values())[step] if isinstance(step, int) else owner[step]
-                    else:
-                        owner = owner[step] if isinstance(step, int) else getattr(owner, step)
-                object.__setattr__(owner, str(attribute), value)  # The model may be frozen.
-
-    def _include(self, part: "ModelInput", name: str | None, step: str | int) -> Any:
-        self.ignored += [names if name is None else (name, *names) for names in part.ignored]
+    def _include(self, part: "ModelInput") -> Any:
+        self.ignored += part.ignored
+        self.problems |= part.problems
         self.misfits += part.misfits
-        self.kept += [((step, *steps), value) for steps, value in part.kept]
         return part.value
 
 
-def shape(schema: _Schema, keys: Folder, *, converts: bool = True, omits_parsed: bool = False) -> ModelInput:
-    """Return the input for a model.  The options are for validators that expect the keys as they are.
+class _Place(NamedTuple):
+    """A key or a folder, and what its field would get without it."""
 
-    Args:
-        converts: Without this, folders stay dicts, and values stay text.
-        omits_parsed: Keep a default's values from such validators, and set them only afterwards.
-    """
-    return _Shaper(converts, omits_parsed).shape(schema, keys, None)
+    #: With a slash after each part.
+    path: str
+    value: str | Folder
+    default: object = None
+    #: What each of the model's other sources has here.
+    environment: Sequence[Any] = ()
+    #: The field that tells the types of a union apart.
+    tag: object = None
+
+    def inner(self, name: str, folder: Folder) -> "_Place":
+        return _Place(f"{self.path}{name}/", folder[name], environment=_found(self.environment, [name]))
 
 
-class _Shaper:
-    def __init__(self, converts: bool, omits_parsed: bool) -> None:
-        self._converts = converts
-        self._omits_parsed = omits_parsed
+class Shaper:
+    """Makes the input of one model."""
+
+    def __init__(self, model: Any) -> None:
+        self._model = model
+        self._nones: Collection[str] = ()
         self._definitions: dict[str, _Schema] = {}
-        #: By class, the last default and what it leaves out.  The items of a long list share one.
-        self._tried: dict[object, tuple[object, tuple[set[str], set[str]]]] = {}
+        #: Recent defaults with their arguments.  A default is examined once, not at each edit.
+        self._known: deque[tuple[object, dict[str, bool]]] = deque(maxlen=100)
 
-    def shape(self, schema: _Schema, value: str | Folder, default: object) -> ModelInput:
-        """``default`` is what the field would be without any key."""
+    def shape(self, keys: Folder, nones: Collection[str] = ()) -> ModelInput:
+        """``nones`` are the keys whose fields have refused the text ``null``."""
+        self._nones = nones
+        # The schema is pydantic's own, and may change.  Plain keys don't need it.
+        with suppress(AttributeError, LookupError, TypeError):
+            return self._shape(self._model.__pydantic_core_schema__, _Place("", keys))
+        folders = (name for name, inner in keys.items() if isinstance(inner, dict))
+        return ModelInput(keys, problems=dict.fromkeys(folders, _UNKNOWN_SCHEMA))
+
+    def _shape(self, schema: _Schema, place: _Place) -> ModelInput:
         *wrappers, schema = self._layers(schema)
-        kind = schema["type"]
+        kind, kinds, value = schema["type"], {wrapper["type"] for wrapper in wrappers}, place.value
         if kind in ("union", "tagged-union"):
-            shaped = self._union(schema, value, default)
+            shaped = self._union(schema, place)
         elif kind in _CLASSES:
-            shaped = self._class(schema, value, default)
+            shaped = self._class(schema, place)
         elif kind in _LISTS:
-            shaped = self._list(schema, value)
+            shaped = self._list(schema, place)
         elif kind in ("dict", "ordered-dict", "counter", "frozendict"):
-            shaped = self._dict(schema, value)
+            shaped = self._dict(schema, place)
         elif isinstance(value, str):
             shaped = _choice(schema, value) if kind in ("literal", "enum") else ModelInput(value)
-            shaped.misfits += value in _NULLS and kind in _NOT_TEXT
-            shaped.value = shaped.value if self._converts else value
         elif kind == "json":  # The field wants one key, but an import has made a folder.
-            shaped = self.shape(schema["schema"], value, default) if "schema" in schema else ModelInput(value)
+            shaped = self._shape(schema.get("schema", _ANY), place)
             shaped.value = json.dumps(shaped.value)
         else:
             shaped = ModelInput(value, misfits=kind not in ("any", "function-plain"))
-        kinds = [wrapper["type"] for wrapper in wrappers]
-        is_read_early = any(each in _EARLY_VALIDATORS for each in kinds)
-        if is_read_early:
-            shaped.ignored = [names for names in shaped.ignored if len(names) > 1]  # It may read any name.
-        # pydantic wraps its own URL types in a validator.  Any other one may have a use for the text.
-        if (
-            value in _NULLS
-            and "nullable" in kinds
-            and shaped.misfits
-            and (kind == "url" or not is_read_early)
-        ):
-            return ModelInput(None) if self._converts else shaped
+            if not place.path:
+                raise LookupError(kind)
+            if shaped.misfits and getattr(place.default, "model_fields_set", None):
+                shaped.problems[place.path[:-1]] = _UNKNOWN_SCHEMA
+        is_read_early = not kinds.isdisjoint(_EARLY_VALIDATORS)
+        if is_read_early:  # The validator may read any name.
+            shaped.ignored = [name for name in shaped.ignored if "/" in name.removeprefix(place.path)]
+        if value in NULLS:
+            shaped.misfits += kind in ("int", "float", "bool")
+            if "nullable" in kinds and (
+                place.path[:-1] in self._nones or (shaped.misfits and not is_read_early)
+            ):
+                return ModelInput(None)
         return shaped
 
     def _layers(self, schema: _Schema) -> Iterator[_Schema]:
@@ -137,158 +139,180 @@ class _Shaper:
                     return
                 schema = schema[_WRAPPERS[kind]]
 
-    def _union(self, schema: _Schema, value: str | Folder, default: object) -> ModelInput:
+    def _union(self, schema: _Schema, place: _Place) -> ModelInput:
         def rank(choice: _Schema) -> tuple[tuple[int, ...], ModelInput]:
-            shaped = self.shape(choice, value, default)
-            is_default_type = list(self._layers(choice))[-1].get("cls") is type(default)
+            shaped = self._shape(choice, place._replace(tag=tag[0][0] if isinstance(tag, list) else tag))
+            is_default_type = list(self._layers(choice))[-1].get("cls") is type(place.default)
             # Where both fit, a folder stays a dict, and "[]" becomes a list.
             form = 0 if isinstance(shaped.value, dict) else 1 if isinstance(shaped.value, list) else 2
             return (shaped.misfits, len(shaped.ignored), not is_default_type, form), shaped
 
-        choices = schema["choices"]
+        choices, tag = schema["choices"], schema.get("discriminator")
         labelled = choices.values() if isinstance(choices, Mapping) else choices
         ranked = [rank(each[0] if isinstance(each, tuple) else each) for each in labelled]
         return min(ranked, key=lambda pair: pair[0])[1]
 
-    def _list(self, schema: _Schema, value: str | Folder) -> ModelInput:
-        folder = {} if value == "[]" else value
-        if not (self._converts and isinstance(folder, dict) and _is_list(folder)):
-            return ModelInput(value, misfits=1)
+    def _list(self, schema: _Schema, place: _Place) -> ModelInput:
+        folder = {} if place.value == "[]" else place.value
+        if isinstance(folder, str) or len(names := numbered(folder)) < len(folder):
+            return ModelInput(place.value, misfits=1)
         items = schema.get("items_schema") or _ANY
         schemas = items if isinstance(items, list) else [items]  # A tuple has one for each position.
         shaped = ModelInput([])
-        for index in range(len(folder)):
-            item = self.shape(schemas[min(index, len(schemas) - 1)], folder[str(index)], None)
-            shaped.value.append(shaped._include(item, str(index), index))
+        for index, name in enumerate(names):
+            if len(schemas) > 1 and name != str(index):
+                return ModelInput(
+                    folder, problems={f"{place.path}{index}": "this item is missing"}, misfits=1
+                )
+            item = self._shape(schemas[min(index, len(schemas) - 1)], place.inner(name, folder))
+            shaped.value.append(shaped._include(item))
         return shaped
 
-    def _dict(self, schema: _Schema, value: str | Folder) -> ModelInput:
-        folder = {} if value == "{}" and self._converts else value
+    def _dict(self, schema: _Schema, place: _Place) -> ModelInput:
+        folder = {} if place.value == "{}" else place.value
         if isinstance(folder, str):
-            return ModelInput(value, misfits=1)
-        shaped = ModelInput({})
-        for index, (name, inner) in enumerate(folder.items()):
-            item = self.shape(schema.get("values_schema", _ANY), inner, None)
-            shaped.value[name] = shaped._include(item, name, index)
+            return ModelInput(folder, misfits=1)
+        shaped, values = ModelInput({}), schema.get("values_schema", _ANY)
+        for name in folder:
+            shaped.value[name] = shaped._include(self._shape(values, place.inner(name, folder)))
         return shaped
 
-    def _class(self, schema: _Schema, value: str | Folder, default: object) -> ModelInput:
+    def _class(self, schema: _Schema, place: _Place) -> ModelInput:
         if schema.get("root_model"):
-            shaped = ModelInput(None)
-            root = self.shape(schema["schema"], value, getattr(default, "root", None))
-            shaped.value = shaped._include(root, None, "root")
-            return shaped
-        folder = {} if value == "{}" and self._converts else value
+            return self._shape(schema["schema"], place._replace(default=getattr(place.default, "root", None)))
+        folder, default = {} if place.value == "{}" else place.value, place.default
         if isinstance(folder, str):
-            return ModelInput(value, misfits=1)
+            return ModelInput(folder, misfits=1)
         *wrappers, body = [schema] if schema["type"] == "typed-dict" else self._layers(schema["schema"])
-        config = schema.get("config", {})
         if not isinstance(default, Mapping) and (body is schema or not isinstance(default, schema["cls"])):
             default = None
-        fields = _fields_of(body, config)
-        refused, derived = self._left_out(schema.get("cls"), fields, default)
-        shaped = ModelInput(dict(folder))
-        unread = dict.fromkeys(folder)
-        for name, (info, paths) in fields.items():
-            for path in paths:
-                unread.pop(path[0], None)
-            if name not in refused | derived or any(path[0] in folder for path in paths):
-                self._field(shaped, name, info, paths, default)
-            elif name in refused:
-                shaped.kept.append(((name,), _copy(getattr(default, name))))
+        config, environment = schema.get("config", {}), place.environment
+        if place.path or any(isinstance(inner, dict) for inner in folder.values()):
+            environment = [*environment, *environment_of(schema.get("cls"))]
+        fields = self._fields(body, config)
+        shaped = self._filled(fields, _Place(place.path, folder, default, environment, place.tag), folder)
+        read = {path[0] for each in fields.values() for path in each.paths}
+        unread = [name for name in folder if name not in read]
         extra = body.get("extra_behavior") or config.get("extra_fields_behavior", "ignore")
         if extra == "allow":
-            shaped.value = _copy(getattr(default, "model_extra", None) or {}) | shaped.value
+            extras = (getattr(default, "model_extra", None) or {}).items()
+            shaped.value = {
+                key: copied(value) for key, value in extras if not _found(environment, [key])
+            } | shaped.value
         elif extra == "forbid":
             shaped.misfits += len(unread)
-        elif extra == "ignore" and not any(wrapper["type"] in _EARLY_VALIDATORS for wrapper in wrappers):
-            shaped.ignored += [(name,) for name in unread]
+        elif not any(wrapper["type"] in _EARLY_VALIDATORS for wrapper in wrappers):
+            shaped.ignored += [place.path + name for name in unread]
         return shaped
 
-    def _left_out(self, cls: Any, fields: _Fields, default: object) -> tuple[set[str], set[str]]:
-        """Return the fields of a default that must not be input again: the refused ones, and the derived.
+    def _filled(self, fields: dict[str, "_Field"], place: _Place, folder: Folder) -> ModelInput:
+        """Give each field its key, or else the default's value, unless the environment has one."""
+        shaped, default, arguments = (
+            ModelInput(dict(folder)),
+            place.default,
+            self._arguments(place.default, fields),
+        )
+        for name, each in fields.items():
+            names = [path[0] for path in each.paths]
+            outer = _found(place.environment, names)
+            key = next((key for key in names if key in folder), None)
+            is_tag = name == place.tag or len(each.layers[-1].get("expected", ())) == 1
+            inherited = each.value_in(default)
+            if [key] in each.paths and key is not None:
+                if inherited is _MISSING and (isinstance(folder[key], dict) or folder[key] == "{}"):
+                    inherited = _default_of(each.schema)
+                at = _Place(f"{place.path}{key}/", folder[key], inherited, outer)
+                shaped.value[key] = shaped._include(self._shape(each.schema, at))
+                if outer and names[0] != key:  # pydantic takes the first alias, whatever its source.
+                    each.put(shaped.value, shaped.value.pop(key))
+            elif key is not None:
+                continue  # The field's alias is a path into that folder.
+            elif outer:
+                shaped.misfits += is_tag and _choice(each.layers[-1], str(outer[0])).misfits
+            elif inherited is not _MISSING and (name in arguments or is_tag):
+                each.put(shaped.value, each.input_from(default))
+                if not arguments.get(name, True):
+                    shaped.problems[place.path + names[0]] = _CONVERTED_DEFAULT
+            else:
+                shaped.misfits += each.is_required
+        return shaped
 
-        A default has only the results of its validation.  A field may refuse its own result, as Base64 does.
-        Or the class has computed it from other fields, and must do so again after their edit.  Nothing
-        records either, so this tries to make the default again without each field.
-        """
+    def _fields(self, body: _Schema, config: _Schema) -> dict[str, "_Field"]:
+        fields = body["fields"]
+        named = fields.items() if isinstance(fields, Mapping) else [(each["name"], each) for each in fields]
+        return {
+            name: _Field(name, info, list(self._layers(info["schema"])), _input_paths(name, info, config))
+            for name, info in named
+            if info.get("init") is not False
+        }
+
+    def _arguments(self, default: Any, fields: dict[str, "_Field"]) -> dict[str, bool]:
+        """Return the fields that must get the default's value, each with whether it survives that."""
         if default is None or isinstance(default, Mapping):
-            return set(), set()
-        with suppress(Exception):  # The class is new, or its values can't be compared.
-            earlier, left_out = self._tried[cls]
-            if earlier is default or earlier == default:
-                return left_out
-        left_out = self._try_without_each(cls, fields, default)
-        self._tried[cls] = default, left_out
-        return left_out
+            return dict.fromkeys(fields, True)
+        for known, arguments in self._known:
+            with suppress(Exception):  # Its values can't be compared.
+                if known is default or known == default:
+                    return arguments
 
-    def _try_without_each(self, cls: Any, fields: _Fields, default: object) -> tuple[set[str], set[str]]:
-        refused: set[str] = set()
-        derived: set[str] = set()
-
-        def given(names: Iterable[str]) -> Folder:
-            shaped = ModelInput({})
+        def as_input(names: list[str]) -> Folder:
+            folder: Folder = copied(getattr(default, "model_extra", None) or {})
             for name in names:
-                self._field(shaped, name, *fields[name], default)
-            return dict(shaped.value)
+                fields[name].put(folder, fields[name].input_from(default))
+            return folder
 
-        def make_without(names: set[str]) -> object:
-            return cls(**given(name for name in fields if name not in names))
-
-        def is_optional(name: str) -> bool:
-            outer, *inner = (layer["type"] for layer in self._layers(fields[name][0]["schema"]))
-            return bool(outer == "default" and inner[-1] != "literal")  # A union needs its tag.
-
-        optional = [name for name in fields if is_optional(name) and given([name])]
-        try:
-            if optional:
-                make_without(set())
-        except Exception as error:
-            with suppress(AttributeError, LookupError, TypeError):  # The error is not pydantic's.
-                blamed = [one["loc"][:1] for one in error.errors()]  # type: ignore[attr-defined]
-                refused = {name for name in optional if (fields[name][1][0][0],) in blamed}
-        for name in optional:
-            with suppress(Exception):  # Then the class needs the field.
-                if getattr(make_without({name, *refused, *derived}), name) == getattr(default, name):
-                    derived.add(name)
-        return refused - derived, derived
-
-    def _field(
-        self, shaped: ModelInput, name: str, info: _Schema, paths: list[list[Any]], parent: object
-    ) -> None:
-        """Shape the keys of one field.  Without any, take its value from ``parent``, the model's default."""
-        schema, folder = info["schema"], shaped.value
-        inherited = _value_in(parent, name, paths)
-        if path := next((path for path in paths if path[0] in folder), None):
-            if len(path) == 1:
-                value = folder[path[0]]
-                is_known = inherited is not _MISSING or (isinstance(value, str) and value != "{}")
-                part = self.shape(schema, value, inherited if is_known else _default_of(schema))
-                folder[path[0]] = shaped._include(part, path[0], name)
-            return
-        layers = list(self._layers(schema))
-        kinds = [layer["type"] for layer in layers]
-        # A union needs its tag in the input, even if that is the default.
-        is_plain_default = kinds[-1] != "literal" and schema.get("default", _MISSING) is inherited
-        if inherited is _MISSING or (not is_plain_default and _is_unset(parent, name, schema, kinds[-1])):
-            shaped.misfits += kinds[0] != "default" and info.get("required", True)
-        elif not is_plain_default:
-            inherited = _copy(inherited)
-            if not isinstance(parent, Mapping):
-                if any(kind.startswith(("function", "json")) for kind in kinds):
-                    shaped.kept.append(((name,), inherited))
-                if self._omits_parsed and kinds[0] == "default" and "function-before" in kinds:
-                    return
-                if kinds[-1] == "json":
-                    inherited = _as_json(parent, name)
-            *folders, last = paths[0]
-            for part_name in folders:
-                folder = folder.setdefault(part_name, {})
-            folder[last] = inherited
+        was_set = getattr(default, "model_fields_set", fields)
+        names = [name for name in fields if name in was_set or "default_factory" in fields[name].schema]
+        self._known.appendleft((default, arguments_of(default, names, as_input)))
+        return self._known[0][1]
 
 
-def _is_list(folder: Folder) -> bool:
-    return all(str(index) in folder for index in range(len(folder)))
+class _Field(NamedTuple):
+    name: str
+    info: _Schema
+    layers: list[_Schema]
+    #: Where the field looks for its value, in order.
+    paths: list[list[Any]]
+
+    @property
+    def schema(self) -> Any:
+        return self.info["schema"]
+
+    @property
+    def is_required(self) -> bool:
+        return bool(self.layers[0]["type"] != "default" and self.info.get("required", True))
+
+    def value_in(self, default: object) -> Any:
+        if isinstance(default, Mapping):
+            return default.get(self.paths[0][0], default.get(self.name, _MISSING))
+        return _MISSING if default is None else getattr(default, self.name, _MISSING)
+
+    def input_from(self, default: Any) -> Any:
+        if self.layers[-1]["type"] != "json" or isinstance(default, Mapping):
+            return copied(self.value_in(default))
+        dumped = (
+            default.model_dump(include={self.name}, round_trip=True) if hasattr(default, "model_dump") else {}
+        )
+        return next(iter(dumped.values()), None) or json.dumps(self.value_in(default))
+
+    def put(self, folder: Folder, value: object) -> None:
+        *parents, last = self.paths[0]
+        for name in parents:
+            folder = folder.setdefault(name, {})
+        folder[last] = value
+
+
+def numbered(folder: Folder) -> list[str]:
+    """Return the names that are a list's items, in order.  A deleted item leaves a gap."""
+    names = (name for name in folder if name.isascii() and name.isdigit() and (name == "0" or name[0] != "0"))
+    return sorted(names, key=lambda name: (len(name), name))
+
+
+def _found(sources: Sequence[Any], names: list[str]) -> list[Any]:
+    """Return what the sources have under one of these names.  Variables ignore case."""
+    wanted = {name.lower() for name in names}
+    items = (item for source in sources if isinstance(source, Mapping) for item in source.items())
+    return [value for name, value in items if str(name).lower() in wanted]
 
 
 def _choice(schema: _Schema, text: str) -> ModelInput:
@@ -301,16 +325,6 @@ def _choice(schema: _Schema, text: str) -> ModelInput:
             # An IntEnum takes the text.  In a union, it may be meant for another type.
             return ModelInput(text if schema.get("sub_type") else value)
     return ModelInput(text, misfits=1)
-
-
-def _fields_of(body: _Schema, config: _Schema) -> _Fields:
-    fields = body.get("fields", {})
-    named = fields.items() if isinstance(fields, Mapping) else [(each["name"], each) for each in fields]
-    return {
-        name: (info, _input_paths(name, info, config))
-        for name, info in named
-        if info.get("init") is not False
-    }
 
 
 def _input_paths(name: str, info: _Schema, config: _Schema) -> list[list[Any]]:
@@ -328,33 +342,3 @@ def _default_of(schema: _Schema) -> object:
     with suppress(Exception):  # It needs the other fields, or it fails, as a model with required fields does.
         return schema["default_factory"]()
     return None
-
-
-def _value_in(parent: object, name: str, paths: list[list[Any]]) -> Any:
-    if isinstance(parent, Mapping):
-        return parent.get(paths[0][0], parent.get(name, _MISSING))
-    return _MISSING if parent is None else getattr(parent, name, _MISSING)
-
-
-def _is_unset(parent: object, name: str, schema: _Schema, kind: str) -> bool:
-    """Whether a model has only its class's default for the field."""
-    return (
-        kind != "literal" and "default" in schema and name not in getattr(parent, "model_fields_set", [name])
-    )
-
-
-def _copy(value: Any) -> Any:
-    """Copy a default that can change, as pydantic does."""
-    try:
-        hash(value)
-    except TypeError:
-        with suppress(Exception):  # A factory may have made something that can't be copied, such as a lock.
-            return deepcopy(value)
-    return value
-
-
-def _as_json(parent: Any, name: str) -> object:
-    if hasattr(parent, "model_dump"):
-        for text in parent.model_dump(include={name}, round_trip=True).values():
-            return text
-    return json.dumps(getattr(parent, name))

@@ -5,12 +5,12 @@ pydantic is no dependency.  Its models and errors are recognized by their attrib
 
 import codecs
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from kvclient._recipes.model_input import Folder, ModelInput, Names, shape
+from kvclient._recipes.model_input import NULLS, Folder, ModelInput, Shaper, numbered
 from kvclient._recipes.state import State
 from kvclient._recipes.tracker import Tracker
 from kvclient.keys import as_bytes, as_text
@@ -36,7 +36,9 @@ class LastGood(Generic[T]):
         if not callable(parse):
             raise TypeError(f"model must be a pydantic model, or a function that takes a dict, not {model!r}")
         self._parse: Callable[[dict[str, Any]], T] = parse
-        self._model = model
+        self._shaper = Shaper(model) if isinstance(model, type) else None
+        #: Settings end when the program drops them.  But a function may have an effect, so those go on.
+        self.has_function = self._shaper is None
         self._prefix = as_text(as_bytes(start))
         self._seen = State()
         #: No good state up to this revision has been overlooked.
@@ -100,45 +102,34 @@ class LastGood(Generic[T]):
     def _validate(self, state: State) -> tuple[T, set[str]]:
         """Return the settings, and the names of the keys that have no field."""
         keys, unreadable = self._nested(state)
-        schema = getattr(self._model, "__pydantic_core_schema__", None)
-        if schema is None and unreadable:  # Nothing tells which keys a function needs.
-            raise _RefusedError(next(iter(unreadable.values())))
         try:
-            shaped = ModelInput(keys) if schema is None else shape(schema, keys)
+            shaped = self._shaper.shape(keys) if self._shaper else ModelInput(keys)
             unread = set(shaped.ignored)
-            ignored = {name for name in state if unread and not unread.isdisjoint(_folders_of(name))}
-            for name, reason in unreadable.items():
-                if name not in ignored:
-                    raise _RefusedError(reason)
+            ignored = {name for name in state if unread and not unread.isdisjoint(_paths(name.split("/")))}
+            problems = [reason for name, reason in unreadable.items() if name not in ignored][:1]
+            problems += [f"{self._prefix}{name}: {reason}" for name, reason in shaped.problems.items()]
+            if problems:
+                raise _RefusedError("; ".join(problems))
             try:
-                return self._parse_shaped(shaped), ignored
-            except Exception as error:
-                for other in self._other_shapes(schema, state, shaped, error) if schema is not None else ():
-                    with suppress(Exception):
-                        return self._parse_shaped(other), ignored
-                raise
+                return self._parse(shaped.value), ignored
+            except ValueError as error:
+                # Only a type's validation shows whether it takes the text "null".
+                refused = (name for name, _ in self._refusals(error, state) if name in state)
+                nones = {name for name in refused if as_text(state[name].value) in NULLS}
+                if not (nones and self._shaper):
+                    raise
+                return self._parse(self._shaper.shape(self._nested(state)[0], nones).value), ignored
         except _RefusedError:
             raise
         except Exception as error:
             raise _RefusedError(self._describe(error, state)) from None
 
-    def _other_shapes(
-        self, schema: Mapping[str, Any], state: State, first: ModelInput, error: Exception
-    ) -> Iterator[ModelInput]:
-        """Yield the inputs for a model whose own validators take only text and folders."""
-        # Values may be omitted only if a validator has crashed.  A check across fields must see them.
-        has_crashed = not isinstance(error, ValueError)
-        tried = [first]
-        for converts in True, False:
-            other = shape(schema, self._nested(state)[0], converts=converts, omits_parsed=has_crashed)
-            if other not in tried:
-                tried.append(other)
-                yield other
-
-    def _parse_shaped(self, shaped: ModelInput) -> T:
-        settings = self._parse(shaped.value)
-        shaped.restore_kept(settings)
-        return settings
+    def _refusals(self, error: Any, state: State) -> list[tuple[str, str]]:
+        """Return the name of the key, or "", and the message of each of pydantic's errors."""
+        keys = self._nested(state)[0]
+        with suppress(AttributeError, LookupError, TypeError):  # The error is not pydantic's.
+            return [(_name_at(one["loc"], keys), one["msg"]) for one in error.errors()]
+        return [("", f"{type(error).__name__}: {error}")]
 
     def _nested(self, state: State) -> tuple[Folder, dict[str, str]]:
         """Return the values as text, and why some keys can't be read.
@@ -179,31 +170,36 @@ class LastGood(Generic[T]):
         suspects = ", ".join(record.key for record in changed) or self._prefix
         hints = _hints(changed or state.values())
 
-        def describe(location: Sequence[object], text: str) -> str:
-            if not location:
+        def describe(name: str, text: str) -> str:
+            if not name:
                 return f"{suspects}: {text}{hints}"
-            name = _name_at(location, state)
             return f"{self._prefix}{name}: {text}{_hints([state[name]] if name in state else [])}"
 
-        try:
-            return "; ".join(describe(one["loc"], one["msg"]) for one in error.errors())  # type: ignore[attr-defined]
-        except (AttributeError, LookupError, TypeError):  # The error is not pydantic's.
-            return describe((), f"{type(error).__name__}: {error}")
+        return "; ".join(describe(*each) for each in self._refusals(error, state))
 
 
 class _RefusedError(ValueError):
     """The keys are invalid.  The message names them."""
 
 
-def _folders_of(name: str) -> Iterable[Names]:
-    """Return the key itself, and each folder that contains it."""
-    return accumulate((part,) for part in name.split("/"))
+def _paths(parts: list[str]) -> Iterable[str]:
+    """Return each folder that contains a key, and the key itself."""
+    return accumulate(parts, "{}/{}".format)
 
 
-def _name_at(location: Sequence[object], state: State) -> str:
+def _name_at(location: Sequence[object], inner: str | Folder) -> str:
     """Return the name of a field's key.  The location may go on into its value, or name a missing key."""
-    names = list(accumulate(map(str, location), "{}/{}".format))
-    return next((name for name in names if name in state), names[-1])
+    parts = []
+    for position, step in enumerate(location):
+        if isinstance(inner, str):
+            break
+        items = numbered(inner) if isinstance(step, int) else []
+        name = items[step] if isinstance(step, int) and step < len(items) else str(step)
+        later = location[position + 1 :]  # If one of these is here, this step is the label of a union's type.
+        if name in inner or not any(isinstance(each, int) or each in inner for each in later):
+            parts.append(name)
+            inner = inner.get(name, {})
+    return "/".join(parts)
 
 
 def _hints(records: Iterable[Record]) -> str:

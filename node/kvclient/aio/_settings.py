@@ -26,7 +26,7 @@ class Settings(View, Generic[T]):
     _owns_callback = True
 
     def __init__(self, new_tracker: Callable[[], Tracker], last_good: LastGood[T]) -> None:
-        reference = weakref.ref(self)  # Otherwise settings that the program has dropped would never end.
+        reference = (lambda: self) if last_good.has_function else weakref.ref(self)
         super().__init__(new_tracker, lambda _: (settings := reference()) and settings._catch_up())
         self._last_good = last_good
 

@@ -41,7 +41,8 @@ class Settings(View, Generic[T]):
         super().__init__(runner, new_tracker, None)
         try:
             self._take()
-            self._callback = partial(_catch_up_if_alive, weakref.ref(self))
+            reference = (lambda: self) if last_good.has_function else weakref.ref(self)
+            self._callback = partial(_catch_up_if_alive, reference)
             self.start()
         except BaseException:
             self.close()
@@ -82,7 +83,6 @@ class Settings(View, Generic[T]):
         return self._parsing.setdefault(os.getpid(), threading.RLock())
 
 
-def _catch_up_if_alive(reference: weakref.ref[Settings[Any]], _: State) -> None:
-    """With a strong reference, settings that the program has dropped would never end."""
+def _catch_up_if_alive(reference: Callable[[], Settings[Any] | None], _: State) -> None:
     if (settings := reference()) is not None:
         settings._catch_up()
