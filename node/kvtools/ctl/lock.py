@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import signal
-from asyncio.subprocess import Process
 from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import aclosing, asynccontextmanager
 from itertools import takewhile
@@ -18,6 +17,7 @@ from kvclient.errors import KvClientError
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl.commands import KvctlCommand
+from kvtools.ctl.descendants import Descendants
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 from kvtools.ctl.user_commands import running
 from kvtools.output.printer import RangeView
@@ -26,6 +26,7 @@ from kvtools.output.stdout import flush
 __all__ = ["elect", "lock"]
 
 _LOST: Final = "the lock was lost while the command ran, so somebody else may have held it"
+_POLL_S: Final = 0.1
 
 
 class _LockCommand(KvctlCommand):
@@ -91,7 +92,8 @@ def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
     \b
       kvctl lock backups -- tar -cf backup.tar data
 
-    If the lock is lost, kvctl sends SIGTERM to COMMAND, waits for it, and exits with 1.
+    After a signal, the lock is released only when the processes that COMMAND has started have ended too.
+    If the lock is lost, kvctl sends SIGTERM to all of them, waits for them, and exits with 1.
     """
     session().run(lambda client: _hold(client, name, program, ttl_s))
 
@@ -120,27 +122,34 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, los
         "ETCD_LOCK_KEY": mutex.key.decode("utf-8", "surrogateescape"),
         "ETCD_LOCK_REV": str(mutex.revision),
     }
-    process: Process | None = None
+    terminating = asyncio.Event()
+    # Installed before COMMAND starts, so that no signal is lost.  SIGINT is not passed on, because a terminal
+    # sends it to COMMAND too.
+    loop = asyncio.get_running_loop()
+    loop.add_signal_handler(signal.SIGTERM, terminating.set)
+    async with running(program, variables) as process:
+        descendants = Descendants(process.pid, b"ETCD_LOCK_KEY=" + mutex.key)
 
-    def terminate() -> None:
-        stopped.set()
-        if process is not None:
+        def forward() -> None:
+            """Signal only the command at first, which may want to stop its own processes in order."""
+            terminating.set()
+            descendants.running()  # They are easier to find while their parent lives.
             with contextlib.suppress(ProcessLookupError):  # COMMAND may have ended just now.
                 process.terminate()
 
-    # Installed before COMMAND starts, so that no signal is lost.  SIGINT is not passed on, because a terminal
-    # sends it to COMMAND too.
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, terminate)
-    async with running(program, variables) as started:
-        process = started
-        if stopped.is_set():
-            terminate()
+        loop.add_signal_handler(signal.SIGTERM, forward)
+        if terminating.is_set() or stopped.is_set():
+            forward()
         try:
             await _run_unless_stopped(lost, process.wait(), _LOST)
         except CommandFailedError:
             click.echo(f"The lock is lost. Sending SIGTERM to {program[0]}.", err=True)
-            terminate()
+            forward()
+            descendants.terminate()  # A shell handles a signal only after its current step.
         code = await process.wait()
+    # A command that ends by itself may leave a service behind on purpose.
+    if code < 0 or stopped.is_set() or terminating.is_set():
+        await _outlast(descendants, terminating, lost)
     with contextlib.suppress(KvClientError):  # If the check fails, rely on the lease's last renewal.
         if not await mutex.owned():
             raise CommandFailedError(_LOST)
@@ -148,6 +157,17 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, los
         raise CommandFailedError(f"signal: {signal.Signals(-code).name}", exit_code=128 - code)
     if code:
         raise CommandFailedError(f"exit status {code}", exit_code=code)
+
+
+async def _outlast(descendants: Descendants, *reasons_to_end: asyncio.Event) -> None:
+    if left := descendants.running():
+        say(f"Waiting for the command's processes: {', '.join(map(str, sorted(left)))}.")
+    has_terminated = False
+    while descendants.running():
+        if not has_terminated and any(reason.is_set() for reason in reasons_to_end):
+            descendants.terminate()  # Only once, because later processes may belong to a cleanup.
+            has_terminated = True
+        await asyncio.sleep(_POLL_S)
 
 
 @click.command("elect", cls=KvctlCommand)
