@@ -135,7 +135,7 @@ def test_settings_equal_the_model_of_an_imported_document(
     models = [Documents(random.Random(f"{seed}-{number}")).model(3) for number in range(effort(150))]
     documents = {f"n{number}": make() or {"stray": 1} for number, (_, make) in enumerate(models)}
     (file := tmp_path / f"file.{suffix}").write_text(dump(documents))
-    done = kvctl("import", str(file), "--under", space, "--yes")
+    done = kvctl("import", str(file), "--under", space, "--nulls=text", "--yes")
     assert done.code == 0, done.error_text
     with Client(single.endpoints) as kv:
         for (model, _), (name, document) in zip(models, documents.items(), strict=True):
@@ -154,7 +154,7 @@ def test_an_imported_null_is_none_unless_the_field_takes_text(single, kvctl, spa
 
     text = "{limit: null, ratio: ~, url: null, tls: null, level: null, ports: [1, null]}"
     (file := tmp_path / "file.yaml").write_text(text)
-    done = kvctl("import", str(file), "--under", space, "--yes")
+    done = kvctl("import", str(file), "--under", space, "--nulls=text", "--yes")
     assert done.code == 0, done.error_text
     with Client(single.endpoints) as kv, kv.settings(space, Nulls) as settings:
         assert settings.current == Nulls.model_validate(yaml.safe_load(text))

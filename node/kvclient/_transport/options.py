@@ -84,6 +84,8 @@ def grpc_options(
     return [
         *bulk,
         ("grpc.max_receive_message_length", settings.max_receive_bytes or -1),
+        # No server compresses unasked, and a small compressed answer could fill the memory.
+        ("grpc.compression_enabled_algorithms_bitset", 1),
         ("grpc.max_send_message_length", settings.max_send_bytes or -1),
         ("grpc.keepalive_time_ms", _option_ms(settings.keepalive_s)),
         ("grpc.keepalive_timeout_ms", _option_ms(tcp_s)),

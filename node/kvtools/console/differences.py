@@ -9,7 +9,7 @@ from kvtools.console.documents import indented, parsed_json
 from kvtools.console.messages import Json
 from kvtools.console.values import View, as_plain_text, is_secret, show
 
-__all__ = ["compare"]
+__all__ = ["Matcher", "compare"]
 
 _CONTEXT_LINES: Final = 3
 # Matching takes at least quadratic time.  A change of more lines than this is shown as removed and added as a
@@ -51,7 +51,7 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool, is_exact: bool
     lines: list[str | None] = []
     is_cut = False
     half = _MAX_LINES // 2
-    for group in _Matcher(before, after).get_grouped_opcodes(_CONTEXT_LINES):
+    for group in Matcher(before, after).get_grouped_opcodes(_CONTEXT_LINES):
         lines += [None] if lines else []
         for action, old_start, old_end, new_start, new_end in group:
             removed, added = before[old_start:old_end], after[new_start:new_end]
@@ -64,7 +64,7 @@ def compare(key: bytes, old: bytes, new: bytes, *, reveals: bool, is_exact: bool
     return {"lines": shown, "is_cut": is_cut or shown != lines, "is_same": old == new, "is_masked": is_masked}
 
 
-class _Matcher(SequenceMatcher[str]):
+class Matcher(SequenceMatcher[str]):
     """A matcher for long values: it skips equal lines, and runs difflib on one window at each change."""
 
     def __init__(self, before: list[str], after: list[str]) -> None:

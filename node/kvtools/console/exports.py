@@ -4,6 +4,7 @@ from contextlib import aclosing
 
 from kvclient._services.pinned import pinned
 from kvclient.keys import prefix
+from kvnode.pb.kv_pb2 import KeyValue
 
 from kvtools.console.messages import Answers, RefusedError
 from kvtools.console.store import Store
@@ -24,13 +25,19 @@ async def export(store: Store, key: bytes, is_yaml: bool = False) -> Answers:
     # backup, and have different keys at the same revision.
     async with pinned(store.client) as client:
         counted = await client.range(prefix(key), count_only=True)
-        progress = {"scanned": 0, "total": counted.count, "revision": counted.header.revision}
+        progress = {"scanned": 0, "total": counted.count, "revision": counted.header.revision, "leased": 0}
+
+        def is_permanent(pair: KeyValue) -> bool:
+            progress["leased"] += bool(pair.lease)
+            return not pair.lease
+
         pieces = export_keys(
             client,
             key,
             "yaml" if is_yaml else "json",
             revision=counted.header.revision,
             on_progress=lambda count: progress.update(scanned=count),
+            includes=is_permanent,
         )
         async with aclosing(pieces):
             async for piece in pieces:

@@ -1,12 +1,11 @@
 """Formats keys, and the difference between two values, for a terminal."""
 
-import difflib
 import re
 import sys
-from itertools import islice
+from os.path import commonprefix
 from typing import Final
 
-from kvtools.keyfiles.entries import common_prefix
+from kvtools.console.differences import Matcher
 
 __all__ = ["change", "readable"]
 
@@ -29,8 +28,19 @@ def change(old: bytes, new: bytes) -> str:
     if max(len(before), len(after)) <= 1:
         return " " + " -> ".join(_around_change(readable(old), readable(new)))
     shows_end = old.endswith(b"\n") != new.endswith(b"\n")
-    lines = difflib.unified_diff(_texts(before, shows_end), _texts(after, shows_end), n=2, lineterm="")
-    return "".join(f"\n    {line}" for line in islice(lines, 2, None))  # The first two name the files.
+    removed, added = _texts(before, shows_end), _texts(after, shows_end)
+    lines = []
+    for group in Matcher(removed, added).get_grouped_opcodes(2):  # difflib alone can take minutes.
+        lines.append(f"@@ -{_span(group[0][1], group[-1][2])} +{_span(group[0][3], group[-1][4])} @@")
+        for action, old_start, old_end, new_start, new_end in group:
+            lines += [(" " if action == "equal" else "-") + line for line in removed[old_start:old_end]]
+            lines += ["+" + line for line in added[new_start:new_end] if action != "equal"]
+    return "".join(f"\n    {line}" for line in lines)
+
+
+def _span(start: int, end: int) -> str:
+    """Name lines as a unified diff does."""
+    return str(end) if end - start == 1 else f"{start + (end > start)},{end - start}"
 
 
 def _texts(lines: list[bytes], shows_end: bool) -> list[str]:
@@ -40,8 +50,8 @@ def _texts(lines: list[bytes], shows_end: bool) -> list[str]:
 
 def _around_change(*texts: str) -> list[str]:
     """Shorten the strings' common prefix and suffix to a little context."""
-    head = len(common_prefix(texts))
-    tail = len(common_prefix([text[head:][::-1] for text in texts]))
+    head = len(commonprefix(texts))  # noqa: RUF071 no paths
+    tail = len(commonprefix([text[head:][::-1] for text in texts]))  # noqa: RUF071 no paths
     head, tail = (max(same - _CONTEXT_CHARACTERS, 0) for same in (head, tail))
     return ["..." * bool(head) + text[head : len(text) - tail] + "..." * bool(tail) for text in texts]
 

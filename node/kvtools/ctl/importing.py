@@ -77,13 +77,13 @@ def _only_prefix(_: click.Context, option: click.Parameter, prefixes: tuple[str,
 @click.option("--ignore-metadata", is_flag=True, help="Import keys without etcd's leases and Consul's flags.")
 @click.option(
     "--nulls",
-    type=click.Choice(["empty", "skip"]),
-    help="What to do with keys that have no value.  [default: refuse the file]",
+    type=click.Choice(["empty", "skip", "text"]),
+    help="For keys that have no value; text is the word null.  [default: refuse the file]",
 )
 @click.option(
     "--encoding",
     type=click.Choice(["text", "base64"]),
-    help='Of the values in a list of "key" and "value".  [default: base64]',
+    help='Of the values in a list of "key" and "value".  [default: base64 in the files of etcdctl and Consul]',
 )
 @SCRATCH
 def import_(
@@ -134,7 +134,6 @@ def import_(
                     ignores_metadata=ignore_metadata,
                     encoding=encoding,
                     nulls=nulls,
-                    warn=lambda text: click.echo(f"Warning: {text}", err=True),
                     on_name=prefix_check.add,
                 )
                 if under:

@@ -1,6 +1,5 @@
 """Reads lines from standard input, and finds input that a command would otherwise leave unread."""
 
-import codecs
 import io
 import os
 import select
@@ -25,12 +24,13 @@ def read_line() -> str | None:
     """Return the next line without the blanks around it, or None at the end of the input.
 
     Raises:
-        ValueError: The input is in UTF-16.
+        ValueError: The input is not in UTF-8.
     """
     line = sys.stdin.buffer.readline()
-    if line.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        raise ValueError("standard input is encoded as UTF-16; save it as UTF-8")
-    return as_text(line.removeprefix(codecs.BOM_UTF8)).strip(BLANKS) if line else None
+    try:
+        return line.decode("utf-8-sig").strip(BLANKS) if line else None
+    except UnicodeDecodeError:
+        raise ValueError("standard input is not UTF-8; save it in that encoding") from None
 
 
 def remaining_lines() -> list[str]:

@@ -205,8 +205,12 @@ async def run_for_events(batch: WatchBatch, program: Sequence[str]) -> None:
             "ETCD_WATCH_KEY": quoted(event.kv.key),
             "ETCD_WATCH_VALUE": quoted(event.kv.value),
         }
-        async with running(program, variables) as process:
-            code = await process.wait()
+        try:
+            async with running(program, variables) as process:
+                code = await process.wait()
+        except CommandFailedError as error:  # The system limits the size of a variable.
+            pair = f"the key {variables['ETCD_WATCH_KEY']}, whose value has {len(event.kv.value)} bytes"
+            raise CommandFailedError(f"{error}, for {pair}") from None
         if code != 0:
             raise CommandFailedError(f"{program[0]} exited with {code}")
 
@@ -220,7 +224,7 @@ async def _interactive(client: Client) -> None:
     async with asyncio.TaskGroup() as group:
         async for line in _lines_of_stdin():
             try:
-                words = split_words(line.removeprefix("\ufeff"))
+                words = split_words(line)
                 if not words:
                     continue
                 if words[0] == "progress":
@@ -268,9 +272,9 @@ async def _lines_of_stdin() -> AsyncIterator[str]:
     while piece := await pieces.get():
         *lines, rest = (rest + piece).split(b"\n")
         for line in lines:
-            yield line.decode("utf-8", "surrogateescape")
+            yield line.decode("utf-8-sig", "surrogateescape")
     if rest:
-        yield rest.decode("utf-8", "surrogateescape")
+        yield rest.decode("utf-8-sig", "surrogateescape")
 
 
 def _parse_line(words: Sequence[str]) -> list[_WatchSpec]:

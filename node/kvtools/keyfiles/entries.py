@@ -1,8 +1,7 @@
 """What the formats share: a file's entries, its errors, and how a string stands for bytes."""
 
 from base64 import b64decode, b64encode
-from collections.abc import Sequence
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 __all__ = [
     "BINARY",
@@ -14,7 +13,6 @@ __all__ = [
     "Entry",
     "Format",
     "Nulls",
-    "common_prefix",
     "from_base64",
     "from_string",
     "joined",
@@ -26,10 +24,9 @@ Format = Literal["json", "yaml"]
 #: The encoding of the values in a list of records.
 Encoding = Literal["text", "base64"]
 #: What becomes of a key that has no value.
-Nulls = Literal["empty", "skip"]
+Nulls = Literal["empty", "skip", "text"]
 #: A key, the number of its line, and its value.
 Entry = tuple[bytes, int, bytes]
-_Text = TypeVar("_Text", str, bytes)
 
 #: The deepest nesting of values, well below Python's recursion limit.
 MAX_DEPTH: Final = 100
@@ -49,11 +46,6 @@ class BadFileError(Exception):
         self.line = line
 
 
-def common_prefix(texts: Sequence[_Text]) -> _Text:
-    first, last = min(texts), max(texts)
-    return next((first[:at] for at, item in enumerate(first) if item != last[at]), first)
-
-
 def joined(parent: bytes, name: bytes) -> bytes:
     """Return the key of a nested value, with one slash between the parts."""
     return parent.removesuffix(b"/") + b"/" + name.removeprefix(b"/")
@@ -61,8 +53,8 @@ def joined(parent: bytes, name: bytes) -> bytes:
 
 def null_entries(key: bytes, line: int, nulls: Nulls | None, problem: str) -> list[Entry]:
     if nulls is None:
-        raise BadFileError(line, f"{problem}, or add --nulls empty or --nulls skip")
-    return [(key, line, b"")] if nulls == "empty" else []
+        raise BadFileError(line, f"{problem}, or add --nulls empty, skip or text")
+    return [] if nulls == "skip" else [(key, line, b"null" if nulls == "text" else b"")]
 
 
 def to_string(data: bytes) -> str:

@@ -1,7 +1,7 @@
 """Reads a JSON object, flat or nested, and the records of `etcdctl get -w json` and `consul kv export`.
 
-The encoding of records can't be detected, because a word such as "blue" is valid base64 too.  So they are
-read as base64 unless the caller says otherwise.
+The encoding of records can't be detected, because a word such as "blue" is valid base64 too.  So the
+caller must name it, unless their fields show that Consul or etcdctl has written them.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -30,6 +30,8 @@ _REVISIONS: Final = {"create_revision", "mod_revision", "version"}
 #: Fields that matter to programs, but that an import can't keep.
 _METADATA: Final = {"lease", "flags", "namespace", "partition"}
 _HEADER: Final = {b"header/cluster_id", b"header/member_id", b"header/revision", b"header/raft_term"}
+#: More entries than a field of etcdctl's has.  A user's field of that name may have too many to keep.
+_MANY: Final = 8
 _TEXT_ADVICE: Final = "If they are text, add --encoding text"
 
 #: The line and name of each field of an object.  The stream is at the field's value.
@@ -42,7 +44,6 @@ def read_json(
     ignores_metadata: bool,
     encoding: Encoding | None = None,
     nulls: Nulls | None = None,
-    warn: Callable[[str], object],
     on_name: Callable[[bytes], object],
 ) -> Iterator[Entry]:
     stream = JsonStream(pieces)
@@ -51,7 +52,8 @@ def read_json(
     if stream.peek():
         raise stream.expected("the end of the file")
     if reader.has_unknown_origin and not encoding:
-        warn(f"the records lack the fields of Consul and etcdctl, and are read as base64. {_TEXT_ADVICE}")
+        problem = "the records lack the fields of Consul and etcdctl, so their values may be text or base64"
+        raise BadFileError(1, f"{problem}. Add --encoding text or --encoding base64")
 
 
 @dataclass(slots=True)
@@ -62,7 +64,7 @@ class _Reader:
     nulls: Nulls | None
     on_name: Callable[[bytes], object]
     is_from_etcdctl: bool = False
-    #: True if the records have neither Consul's nor etcdctl's extra fields, so base64 is only a guess.
+    #: True if the records have neither Consul's nor etcdctl's extra fields, so base64 would be a guess.
     has_unknown_origin: bool = False
 
     def read_list(self) -> Iterator[Entry]:
@@ -81,12 +83,13 @@ class _Reader:
         # until another field reveals the format.
         leading_entries: list[Entry] = []
         names: list[bytes] = []
+        rest: Iterator[Entry] = iter(())
         while field := next(fields, None):
             line, name = field
             if (name, self.stream.peek()) == ("kvs", "["):
                 yield from self._etcdctl(chain([(line, name)], fields), leading_entries)
                 return
-            entries = list(self._entries(from_string(name, line), line))
+            entries = list(islice(rest := self._entries(from_string(name, line), line), _MANY))
             if _is_header(name, entries):
                 following = list(islice(fields, 1))
                 fields = chain(following, fields)
@@ -96,11 +99,11 @@ class _Reader:
                     return
             leading_entries += entries
             names.append(from_string(name, line))
-            if name not in ("count", "more"):
+            if name not in ("count", "more") or len(entries) == _MANY:
                 break
         for key in names:
             self.on_name(key)
-        yield from leading_entries
+        yield from chain(leading_entries, rest)
         for line, name in fields:
             self.on_name(key := from_string(name, line))
             yield from self._entries(key, line)
@@ -134,8 +137,8 @@ class _Reader:
             if name == "kvs":
                 count += yield from self._kvs()
             elif name in ("count", "more"):
-                totals += self._entries(name.encode(), line)
-            elif _is_header(name, list(self._entries(from_string(name, line), line))):
+                totals += islice(self._entries(name.encode(), line), _MANY)
+            elif _is_header(name, list(islice(self._entries(from_string(name, line), line), _MANY))):
                 self.is_from_etcdctl = True
             else:
                 raise BadFileError(

@@ -51,7 +51,7 @@ def read_yaml(
         if has_mapping:
             raise BadFileError(_line(event), "a second document begins. Remove the --- before it")
         has_mapping = True
-        composer = _Composer(events, parses_null=nulls is not None)
+        composer = _Composer(events)
         if isinstance(event, yaml.SequenceStartEvent):
             yield from read_records(composer.records_as_json())
             continue
@@ -84,9 +84,7 @@ def _checked_for_truncation(pieces: Iterator[str]) -> Iterator[str]:
 class _Composer:
     """Builds one top-level value at a time, so that a flat file may have any size."""
 
-    def __init__(self, events: Iterator[Any], *, parses_null: bool) -> None:
-        #: Without --nulls, and outside a list of records, the word null is text like any other.
-        self._parses_null = parses_null
+    def __init__(self, events: Iterator[Any]) -> None:
         self._events = events
         #: For each anchor, its node and the number of nodes that it expands to.
         self._anchors: dict[str, tuple[Node, int]] = {}
@@ -106,7 +104,6 @@ class _Composer:
         """Yield the rest of a list, with each record on the line that it has in the file."""
         line = 1
         separator = ""
-        self._parses_null = True
         yield "["
         while not isinstance(event := next(self._events), yaml.SequenceEndEvent):
             node = self._node(event, 0)
@@ -139,9 +136,7 @@ class _Composer:
             node = []
             while not isinstance(item := next(self._events), yaml.SequenceEndEvent):
                 node.append((_line(item), self._node(item, depth + 1)))
-        elif _is_null(event) and not is_name:
-            node = None if self._parses_null else event.value.encode()
-        elif not _is_empty_scalar(event):
+        elif not _is_empty_scalar(event) and (is_name or not _is_null(event)):
             node = (from_base64 if event.tag == _TAG + "binary" else from_string)(event.value, line)
         if event.anchor:
             self._anchors[event.anchor] = node, self._nodes + self._aliased_nodes - nodes_before
@@ -178,7 +173,7 @@ def _entries(key: bytes, line: int, node: Node, nulls: Nulls | None, depth: int 
     if isinstance(node, bytes):
         yield key, line, node
     elif node is None:
-        problem = 'the value is missing. Put a # in quotes, write "" for an empty value'
+        problem = 'the value is missing or null. Quote a # or the word null, write "" for an empty value'
         yield from null_entries(key, line, nulls, problem)
     elif not node:
         yield key, line, b"{}" if isinstance(node, dict) else b"[]"

@@ -14,7 +14,7 @@ from typing import Final
 from kvnode.pb.kv_pb2 import KeyValue
 
 from kvtools.backup.rollback.spool import ITEM_BYTES, RUN_BYTES, Spool, batched
-from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, common_prefix, to_string
+from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, to_string
 from kvtools.keyfiles.from_json import read_json
 from kvtools.keyfiles.from_yaml import read_yaml
 
@@ -33,6 +33,8 @@ _OTHER_FORMATS: Final = {
 _FIRST_LINE: Final = re.compile(r"(?m)^[ \t]*([^#;\s](?:.{200}|.*$(?=\n)))")
 #: A line such as ``GREETING=Note: closed`` is valid YAML too, with the key ``GREETING=Note``.
 _ASSIGNMENT: Final = re.compile(r"(export\s+)?[A-Za-z_][\w.-]*\s*=")
+_FREE_BYTES: Final = 64 << 20
+_MAX_GROWTH: Final = 100
 
 
 def format_of(name: str) -> Format | None:
@@ -46,7 +48,6 @@ def read_entries(
     ignores_metadata: bool = False,
     encoding: Encoding | None = None,
     nulls: Nulls | None = None,
-    warn: Callable[[str], object] = lambda _: None,
     on_name: Callable[[bytes], object] = lambda _: None,
 ) -> Iterator[Entry]:
     """Yield the entries in the file's order.
@@ -55,10 +56,11 @@ def read_entries(
 
     ``on_name`` gets each top-level key.
     """
-    pieces = _decoded(data)
+    growth = _Growth()
+    pieces = _decoded(growth.counted(data))
     start = ""
     while not (first := _FIRST_LINE.search(start)) and (piece := next(pieces, None)) is not None:
-        start = (start + piece).lstrip("\ufeff")
+        start += piece
     if not start.strip():
         raise BadFileError(1, "the file is empty. For no keys, write {}")
     pieces = chain([start], pieces)
@@ -67,7 +69,6 @@ def read_entries(
         ignores_metadata=ignores_metadata,
         encoding=encoding,
         nulls=nulls,
-        warn=warn,
         on_name=on_name,
     )
     is_json = file_format == "json" or (file_format is None and start.lstrip()[0] in "{[")
@@ -75,7 +76,9 @@ def read_entries(
     try:
         if first and is_assignment:
             raise BadFileError(start.count("\n", 0, first.start()) + 1, "expected lines like `key: value`")
-        yield from from_json(pieces) if is_json else read_yaml(pieces, nulls, on_name, from_json)
+        yield from growth.limited(
+            from_json(pieces) if is_json else read_yaml(pieces, nulls, on_name, from_json)
+        )
     except BadFileError as error:
         for name, pattern in _OTHER_FORMATS.items():
             if first and not file_format and re.match(pattern, first[1]):
@@ -83,6 +86,26 @@ def read_entries(
                 advice = ". If it is YAML, add --format yaml" if is_assignment else ""
                 raise BadFileError(error.line, problem + advice) from None
         raise
+
+
+class _Growth:
+    """Refuses a small file that stands for gigabytes, through aliases or a long name above a long list."""
+
+    def __init__(self) -> None:
+        self._room_bytes = _FREE_BYTES
+
+    def counted(self, data: Iterator[bytes]) -> Iterator[bytes]:
+        for piece in data:
+            self._room_bytes += _MAX_GROWTH * len(piece)
+            yield piece
+
+    def limited(self, entries: Iterator[Entry]) -> Iterator[Entry]:
+        for entry in entries:
+            self._room_bytes -= len(entry[0]) + len(entry[2])
+            if self._room_bytes < 0:
+                limit = f"{_FREE_BYTES >> 20} MiB plus {_MAX_GROWTH} times the file's size"
+                raise BadFileError(entry[1], f"the keys and values take more than {limit}")
+            yield entry
 
 
 class SortedEntries:
@@ -103,7 +126,7 @@ class SortedEntries:
             # Free this run now.  Otherwise it would stay in memory while the next run is collected.
             run.clear()
         #: What all keys begin with.
-        self.common_prefix = common_prefix(extremes or [prefix])
+        self.common_prefix = os.path.commonprefix(extremes or [prefix]) or b""  # noqa: RUF071 keys, not paths
 
     def pairs(self) -> Iterator[KeyValue]:
         """Yield the pairs in key order.  Raises BadFileError at a key that occurs twice."""
@@ -137,7 +160,7 @@ def _size_bytes(entry: Entry) -> int:
 def _decoded(data: Iterator[bytes]) -> Iterator[str]:
     """Yield pieces of text that aren't empty.  Every line ends with LF, also the last."""
     first = next(data, b"")
-    encoding = json.detect_encoding(first).removesuffix("-sig")  # YAML has the same rules.
+    encoding = json.detect_encoding(first)  # YAML has the same rules.
     decoder = io.IncrementalNewlineDecoder(codecs.getincrementaldecoder(encoding)(), translate=True)
     line = 1
     last = ""
@@ -149,6 +172,8 @@ def _decoded(data: Iterator[bytes]) -> Iterator[str]:
                 yield text
     except UnicodeDecodeError as error:
         line += error.object[: error.start].decode(error.encoding, "replace").count("\n")
-        raise BadFileError(line, f"this is not valid {encoding.upper()}. Save the file as UTF-8") from None
+        raise BadFileError(
+            line, f"this is not valid {error.encoding.upper()}. Save the file as UTF-8"
+        ) from None
     if last != "\n":
         yield "\n"

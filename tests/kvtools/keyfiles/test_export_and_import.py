@@ -114,8 +114,9 @@ def test_a_change_during_the_question_stays(kv, kvctl, space: str, monkeypatch: 
 def test_leases_are_kept_or_reported(kv, kvctl, space: str) -> None:
     kvctl("put", space, "old", "--ttl=1h")
     assert kvctl("import", "-", "-y", stdin=f"{space}: new".encode()).code == 0
-    assert "some have a lease (1)" in kvctl("export", space).error_text
-    assert kvctl("export", space, "--skip-leased").text == "{}\n"
+    assert "Left out 1 with a lease" in kvctl("export", space).error_text
+    assert kvctl("export", space).text == kvctl("export", space, "--skip-leased").text == "{}\n"
+    assert json.loads(kvctl("export", space, "--include-leased").text) == {space: "new"}
     assert kvctl("import", "-", "-y", "--prune", "--prefix", space, stdin=b"{}").text.startswith("Nothing")
     saved = kvctl("get", space, "-w", "json").stdout
     kvctl("lease", "revoke", f"{json.loads(saved)['kvs'][0]['lease']:x}")

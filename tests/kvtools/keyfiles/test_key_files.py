@@ -97,11 +97,13 @@ def test_options_decide_what_the_file_leaves_open() -> None:
         (b'[{"key":"a","flags":0,"value":"eHl6"}]', 0),
     ],
 )
-def test_records_of_unknown_origin_are_base64_with_a_warning(data: bytes, count: int) -> None:
-    warnings = []
-    for encoding in None, "base64":
-        assert read(data, encoding=encoding, warn=warnings.append) == {b"a": b"xyz"}
-    assert ["--encoding text" in text for text in warnings] == [True] * count
+def test_records_of_unknown_origin_need_their_encoding(data: bytes, count: int) -> None:
+    assert read(data, encoding="base64") == {b"a": b"xyz"}
+    if count:
+        with pytest.raises(BadFileError, match="Add --encoding text or --encoding base64"):
+            read(data)
+    else:
+        assert read(data) == {b"a": b"xyz"}
 
 
 def test_a_difference_shows_letters_and_only_what_changes() -> None:
@@ -125,7 +127,7 @@ def test_yaml_is_written_for_people() -> None:
     ("data", "pairs"),
     [
         (
-            b"---\n010: no\nv: 1.10 # why\nt: 1:30\nn: ~\n---\n",
+            b"---\n010: no\nv: 1.10 # why\nt: 1:30\nn: '~'\n---\n",
             {b"010": b"no", b"v": b"1.10", b"t": b"1:30", b"n": b"~"},
         ),
         (
@@ -229,10 +231,13 @@ def test_the_option_for_nulls_covers_each_null_of_yaml() -> None:
     data = b"null: 'null'\na: null\nb: ~\nc:"
     assert read(data, nulls="skip") == {b"null": b"null"}
     assert read(data, nulls="empty") == {b"null": b"null", b"a": b"", b"b": b"", b"c": b""}
+    assert read(data, nulls="text") == dict.fromkeys([b"null", b"a", b"b", b"c"], b"null")
 
 
 def test_options_mean_the_same_for_yaml() -> None:
-    assert read(b"a: null") == {b"a": b"null"}
+    for null in b"null", b"~", b"NULL":
+        with pytest.raises(BadFileError, match=r"line 1: the value is missing or null.*--nulls"):
+            read(b"password: " + null)
     assert read(b"- key: a\n  value: blue", encoding="text") == {b"a": b"blue"}
     assert read(b"- {key: a, flags: 1, value: eA==}", ignores_metadata=True) == {b"a": b"x"}
 
@@ -259,3 +264,32 @@ def test_an_assignment_that_is_valid_yaml_is_read_only_on_request(line: bytes, p
 @pytest.mark.parametrize("line", [b"a: b=c", b'"a=b": c', b"/logs/day=1: c", b"---\na=b: c"])
 def test_yaml_may_have_an_equals_sign(line: bytes) -> None:
     assert len(list(read_entries(iter([line])))) == 1
+
+
+LONG = "x" * 100_000
+ZEROS = ",".join("0" * 50_000)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"a: &a {LONG}\nb: &b [{','.join(['*a'] * 250)}]\nc: [{','.join(['*b'] * 200)}]",
+        f'{{"{LONG}": [{ZEROS}]}}',
+        f'{{"header": {{"{LONG}": [{ZEROS}]}}}}',
+        f'{{"count": {{"{LONG}": [{ZEROS}]}}}}',
+    ],
+    ids=["aliases", "name", "header", "count"],
+)
+def test_a_small_file_that_stands_for_gigabytes_is_refused_while_it_is_read(text: str) -> None:
+    sizes = []
+    with pytest.raises(BadFileError, match="more than 64 MiB plus 100 times"):
+        sizes.extend(len(key) + len(value) for key, _, value in read_entries(iter([text.encode()])))
+    assert 64 << 20 < sum(sizes) < 90 << 20
+
+
+def test_a_large_file_and_large_fields_with_the_names_of_etcdctl_are_read_whole() -> None:
+    pieces = [b"{", *(b'"%d": "%b",' % (number, bytes(LONG, "ascii")) for number in range(800)), b'"a": 1}']
+    pieces[:2] = [pieces[0] + pieces[1]]
+    assert sum(1 for _ in read_entries(iter(pieces))) == 801
+    for name in b"header", b"count", b"a":
+        assert len(read(b'{"%b": [%b], "z": 1}' % (name, b",".join([b"0"] * 20)))) == 21

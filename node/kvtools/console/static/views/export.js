@@ -17,9 +17,9 @@ export function ExportDialog({ name, onClose }) {
   const isDone = !!call.data && !call.isRunning && !call.isStopped && !call.error;
   useLayoutEffect(() => {
     if (!isDone) return;
-    const { parts, total, revision } = call.data;
+    const { parts, scanned, leased, revision } = call.data;
     download(`${label(name).split("/").filter(Boolean).join("-") || "keys"}-${revision}.${started}`, parts);
-    setResult(`Exported ${counted(total, "key")} at revision ${number(revision)}.`);
+    setResult(`Exported ${counted(scanned, "key")} at revision ${number(revision)}.${leased ? ` Left out ${number(leased)} with a lease.` : ""}`);
     setStarted(null);
   }, [isDone]);
   const start = () => {
@@ -31,7 +31,7 @@ export function ExportDialog({ name, onClose }) {
     <${Dialog} title=${name ? "Export folder" : "Export all keys"} onClose=${onClose}>
       ${name && html`<p class="mono">${label(name)}</p>`}
       <p>The file has the keys at one revision, for <code>kvctl import</code>.</p>
-      <p><b>Secrets are not masked in it.</b> It has no leases, so keys that an import creates never expire.</p>
+      <p><b>Secrets are not masked in it.</b> It leaves out keys with a lease, such as locks.</p>
       <${Progress} call=${call} />
       <${Failure} call=${call} />
       ${result && html`<${Notice} level="good">${result}<//>`}
