@@ -78,12 +78,12 @@ def _only_prefix(_: click.Context, option: click.Parameter, prefixes: tuple[str,
 @click.option(
     "--nulls",
     type=click.Choice(["empty", "skip", "text"]),
-    help="For keys that have no value; text is the word null.  [default: refuse the file]",
+    help="For keys without a value; text is the word null.  [default: refuse the file]",
 )
 @click.option(
     "--encoding",
     type=click.Choice(["text", "base64"]),
-    help='Of the values in a list of "key" and "value".  [default: base64 in the files of etcdctl and Consul]',
+    help='Of the values in a list of "key" and "value".  [default: base64 for etcdctl and Consul]',
 )
 @SCRATCH
 def import_(

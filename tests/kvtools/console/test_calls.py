@@ -347,7 +347,8 @@ async def test_a_user_with_a_small_permission_sees_just_that(
                 rows = (await last(leases.leases(store, text=text)))["leases"]
                 assert [row["keys"] for row in rows if row["keys"]] == [["one"]]
             assert (store.writable, store.sees_all(b"/pub/"), store.sees_all(b"/")) == ([], True, False)
-            assert (await last(exports.export(store, b"/pub/")))["scanned"] == 3
+            exported = await last(exports.export(store, b"/pub/"))
+            assert (exported["scanned"], exported["leased"]) == (2, 1)
             with pytest.raises(RefusedError, match="may not read all"):
                 await last(exports.export(store, b"/"))
             assert (await last(access.access(store)))["users"] == [{"name": "ann", "roles": ["reader"]}]
