@@ -6,7 +6,6 @@ from typing import Final
 from kvclient.errors import KvClientError, PermissionDeniedError, QuotaExceededError
 from kvclient.keys import KeyRange, prefix
 from kvclient.txn import compare_create, compare_mod, op_delete, op_get, op_put
-from kvnode.pb import rpc_pb2
 
 from kvtools.console.drafts import typed_value, what_changes
 from kvtools.console.messages import Answers, RefusedError
@@ -95,9 +94,9 @@ async def count_keys(store: Store, key: bytes, is_folder: bool) -> Answers:
 
 
 async def delete(store: Store, key: bytes, is_folder: bool, revision: int) -> Answers:
-    """Delete what was counted at ``revision``, unless the folder has new keys or the key a new value."""
+    """Delete what was counted at ``revision``, unless one of the keys has been written since."""
     keys = _keys(key, is_folder)
-    unchanged: rpc_pb2.Compare = (compare_create if is_folder else compare_mod)(key, "<", revision + 1)
+    unchanged = compare_mod(key, "<", revision + 1)
     unchanged.range_end = keys.range_end
     response = await store.client.txn([unchanged], [op_delete(keys)])
     yield {"deleted": response.responses[0].response_delete_range.deleted if response.succeeded else None}

@@ -23,6 +23,8 @@ __all__ = ["leases", "locks", "time_left"]
 
 _PAGE_LEASES: Final = 50
 _SHOWN_KEYS: Final = 5
+#: For a lease whose whole ID was entered.
+_SHOWN_KEYS_OF_ONE: Final = 10_000
 _PARALLEL_CALLS: Final = 10
 # Each lease costs a request.  With more leases than this, it is cheaper to read the names of all keys.
 _MAX_LEASE_LOOKUPS: Final = 1000
@@ -108,11 +110,12 @@ async def _each_lease(
 
 
 async def leases(store: Store, page: int = 0, text: str = "") -> Answers:
-    """Answer with one page of the leases whose ID contains ``text``."""
+    """Answer with one page of the leases whose ID contains ``text``, or is ``text`` in decimal."""
     query = text.strip().lower().lstrip("0")
     listed = await _lease_ids(store)
     known = await _own_lease_ids(store, query) if listed is None else listed
-    ids = sorted(lease_id for lease_id in known if query in hex_id(lease_id))
+    named = {lease_id for lease_id in known if query in (str(lease_id), hex_id(lease_id).lstrip("0"))}
+    ids = sorted(lease_id for lease_id in known if query in hex_id(lease_id) or lease_id in named)
     pages = max(-(-len(ids) // _PAGE_LEASES), 1)
     page = min(max(page, 0), pages - 1)
     rows = [
@@ -120,7 +123,12 @@ async def leases(store: Store, page: int = 0, text: str = "") -> Answers:
             "id": hex_id(lease.ID),
             "left_s": max(lease.TTL, 0),
             "granted_s": lease.grantedTTL,
-            "keys": [to_wire(key) for key in heapq.nsmallest(_SHOWN_KEYS, lease.keys)],
+            "keys": [
+                to_wire(key)
+                for key in heapq.nsmallest(
+                    _SHOWN_KEYS_OF_ONE if lease.ID in named else _SHOWN_KEYS, lease.keys
+                )
+            ],
             "count": len(lease.keys) if has_keys else None,
         }
         async for lease, has_keys in _each_lease(store, ids[page * _PAGE_LEASES :][:_PAGE_LEASES])

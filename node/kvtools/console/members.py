@@ -8,13 +8,14 @@ from typing import Final
 
 from kvclient._services.client import Client
 from kvclient._services.cluster import role_of
-from kvclient.errors import KvClientError, PermissionDeniedError
+from kvclient.errors import AuthenticationFailedError, KvClientError, PermissionDeniedError
 from kvnode.pb import rpc_pb2
+from kvnode.status import StatusCode
 
 from kvtools.console.messages import Json, hex_id
 from kvtools.problems import problems_by_member
 
-__all__ = ["Members", "health"]
+__all__ = ["Members", "health", "is_login_refused"]
 
 # The timeout of each request.  Together with the pause between two polls, it stays below two seconds, so the
 # overview shows a frozen leader within that time.
@@ -23,6 +24,15 @@ _ALARM: Final = re.compile(r"alarm:\s*(\w+)")
 _UNREACHABLE_ROLES: Final = ("no answer", "not started")
 
 _Answer = rpc_pb2.StatusResponse | KvClientError
+
+
+def is_login_refused(error: object) -> bool:
+    """Whether a member has answered, but doesn't accept the console's password or token, or needs one."""
+    return isinstance(error, KvClientError) and (
+        isinstance(error, AuthenticationFailedError)
+        or error.code is StatusCode.UNAUTHENTICATED
+        or error.text == "etcdserver: user name is empty"  # etcd gives it no code of its own
+    )
 
 
 class Members:
@@ -122,6 +132,8 @@ class Members:
             return row | {"role": "not started"}
         if isinstance(answer, PermissionDeniedError):
             return row | {"role": "running", "note": "Your user may not read the status of members."}
+        if is_login_refused(answer):
+            return row | {"role": "running", "note": "It refuses the login."}
         if answer is None:
             return row | {"role": "no answer", "note": "another member answers at its address"}
         if isinstance(answer, KvClientError):
@@ -139,11 +151,14 @@ class Members:
         }
 
 
-def health(rows: Sequence[Json], failure: str, *, is_slow: bool = False) -> Json:
+def health(rows: Sequence[Json], failure: str, *, is_slow: bool = False, refusal: str = "") -> Json:
     """Return a level (good, warning or bad), a title and one sentence.
 
-    ``failure`` is the error of the last probe read, or empty.
+    ``failure`` is the error of the last probe read, or empty.  ``refusal`` is the error of a refused login.
     """
+    if refusal:
+        advice = "Start the console again with a valid user and password."
+        return {"level": "bad", "title": "Login refused", "text": f"{refusal.rstrip('.')}. {advice}"}
     answering = sum(row["role"] not in _UNREACHABLE_ROLES for row in rows)
     count = f"{answering} of {len(rows)} members answer." if len(rows) > 1 else "The only member answers."
     voters = [row for row in rows if not row["is_learner"]]

@@ -9,7 +9,7 @@ from typing import Final
 from kvclient.errors import KvClientError, PermissionDeniedError
 from kvnode.status import StatusCode
 
-from kvtools.console.members import Members, health
+from kvtools.console.members import Members, health, is_login_refused
 from kvtools.console.messages import Answers, Json, hex_id
 from kvtools.console.metrics import Fetch, Metrics, Scraper, version_for_people
 from kvtools.console.store import Store
@@ -41,6 +41,7 @@ class Monitor:
         #: By member ID, the last metrics since the member began to answer.  None if it has served none.
         self._last_metrics: dict[str, Metrics | None] = {}
         self._failure = ""
+        self._refusal = ""
         self._is_slow = False
         self._samples: deque[Json] = deque(maxlen=_KEPT_SAMPLES)
         self._events: deque[Json] = deque(maxlen=_KEPT_EVENTS)
@@ -67,7 +68,8 @@ class Monitor:
                 samples = [sample for sample in self._samples if sample["time"] > sent_s]
                 sent_s = samples[-1]["time"] if samples else sent_s
                 yield {
-                    "health": health(self._rows, self._failure, is_slow=self._is_slow),
+                    "health": health(self._rows, self._failure, is_slow=self._is_slow, refusal=self._refusal),
+                    "is_login_refused": bool(self._refusal),
                     "has_quorum": self._store.has_quorum,
                     "cluster": hex_id(self._members.cluster_id),
                     "revision": self._members.revision,
@@ -177,12 +179,16 @@ class Monitor:
         except PermissionDeniedError:
             pass  # A refusal counts as healthy, as in `kvctl endpoint health`.
         except KvClientError as error:
+            self._refusal = error.text if is_login_refused(error) else ""
+            if self._refusal:  # This says nothing about the quorum.
+                self._store.has_quorum = True
+                return None
             # If the revision has advanced, the cluster has a quorum and is merely slow.
             self._is_slow = error.code in _OVERLOADED and 0 < revision < self._members.revision
             self._failure = "" if self._is_slow else error.text
             self._store.has_quorum = self._is_slow
             return None
-        self._failure = ""
+        self._failure = self._refusal = ""
         self._store.has_quorum = True
         self._is_slow = False
         return (time.monotonic() - begun_s) * 1000

@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -63,21 +64,33 @@ async def _compact_revision(store: Store, key: bytes) -> int:
 
 
 async def record(store: Store, key: bytes) -> Answers:
-    """Answer with the key's current record, and again whenever it changes."""
+    """Answer with the key's current record, and again whenever it changes.
+
+    If the key doesn't exist, a further answer has the revision of its deletion, unless that is compacted.
+    """
     response = await store.get(key)
     start = response.header.revision + 1
     yield {"record": _metadata(response.kvs[0]) if response.kvs else None}
     async with store.client.watch(key, start_revision=start, require_leader=False) as watcher:
         latest: asyncio.Queue[kv_pb2.Event] = asyncio.Queue(1)
 
+        newest = 0
+
+        def note(event: kv_pb2.Event) -> None:
+            nonlocal newest
+            if event.kv.mod_revision > newest:
+                newest = event.kv.mod_revision
+                if latest.full():
+                    latest.get_nowait()
+                latest.put_nowait(event)
+
         async def collect() -> None:
             async for batch in watcher:
                 if batch.events:
-                    if latest.full():
-                        latest.get_nowait()
-                    latest.put_nowait(batch.events[-1])
+                    note(batch.events[-1])
 
         collecting = asyncio.create_task(collect())
+        looking_back = None if response.kvs else asyncio.create_task(_find_deletions(store, key, note))
         try:
             while not (await asyncio.wait([collecting], timeout=_REPORT_EVERY_S))[0]:
                 if latest.full():
@@ -90,6 +103,25 @@ async def record(store: Store, key: bytes) -> Answers:
             collecting.result()
         finally:
             collecting.cancel()
+            if looking_back:
+                looking_back.cancel()
+
+
+async def _find_deletions(store: Store, key: bytes, note: Callable[[kv_pb2.Event], None]) -> None:
+    """Pass on the key's deletions, from the oldest revision on.  Only a watch finds them."""
+    start = 1
+    with suppress(KvClientError):  # The other watch reports the failure.
+        while True:
+            try:
+                async with store.client.watch(
+                    key, start_revision=start, no_puts=True, require_leader=False
+                ) as past:
+                    async for batch in past:
+                        if batch.events:
+                            note(batch.events[-1])
+                return
+            except CompactedError as error:
+                start = max(error.compact_revision or 0, start + 1)
 
 
 async def value(

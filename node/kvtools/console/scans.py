@@ -34,23 +34,32 @@ async def search(
         return query in as_text(data).casefold()
 
     found: list[str] = []
-    scanned = 0
+    scanned = masked = 0
     total = await store.count(key, start)
     is_due = pace()
     async for page in store.pages(key, start, keys_only=not in_values):
         for record in page:
-            # A match in a masked value would give away its content.
-            if has_text(record.key) or (
-                in_values and has_text(record.value) and not is_secret(record.key, record.value)
-            ):
+            is_match = has_text(record.key)
+            if in_values and not is_match:
+                # A match in a masked value would give away its content, and so would counting only matches.
+                is_masked = is_secret(record.key, record.value)
+                masked += is_masked
+                is_match = not is_masked and has_text(record.value)
+            if is_match:
                 if len(found) == _MAX_MATCHES:
-                    yield {"keys": found, "scanned": scanned, "total": total, "next": to_wire(record.key)}
+                    yield {
+                        "keys": found,
+                        "scanned": scanned,
+                        "masked": masked,
+                        "total": total,
+                        "next": to_wire(record.key),
+                    }
                     return
                 found.append(to_wire(record.key))
             scanned += 1
         if is_due():
             yield {"keys": found, "scanned": scanned, "total": total}
-    yield {"keys": found, "scanned": scanned, "total": scanned}
+    yield {"keys": found, "scanned": scanned, "masked": masked, "total": scanned}
 
 
 @dataclass(order=True, slots=True)

@@ -18,6 +18,8 @@ ALWAYS_ON_ETCD = (
     "test_a_write_needs",
     "test_the_tree_outlasts",
     "test_locks_",
+    "test_a_deleted_key_",
+    "test_a_refused_login",
     "test_the_overview_names",
 )
 

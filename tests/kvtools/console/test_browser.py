@@ -4,6 +4,7 @@ A new page costs a second of CPU time, so the tests of a cluster share one.
 """
 
 import re
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
@@ -16,6 +17,7 @@ from kvtest.console import CHROMIUM, NO_CHROMIUM, Console, chromium, new_page, r
 from kvtest.kubernetes_samples import recorded
 from kvtest.processes import ClusterProcesses
 from kvtest.teams import PREFIX, shared_cluster
+from kvtest.terminal import in_terminal
 from kvtest.waiting import DEADLINE_S, wait_until
 from playwright.sync_api import Browser, Locator, Page, expect
 
@@ -610,3 +612,174 @@ def test_a_team_sees_its_quota_and_gets_its_prefix_for_a_new_key(
             page.get_by_role("link", name="Keys", exact=True).click()
             page.get_by_role("button", name="New key").click()
             expect(page.get_by_label("Key", exact=True)).to_have_value(PREFIX)
+
+
+def search(page: Page, text: str, mode: str = "names") -> Locator:
+    page.get_by_label("Search keys").fill(text)
+    page.get_by_label("Where to search").select_option(mode)
+    button(page, "Search").click()
+    return region(page, "Matches")
+
+
+def test_a_search_is_repeated_or_says_that_it_is_outdated(page: Page, kv: Client) -> None:
+    kv.put("again/other", "")
+    go(page, "keys")
+    expect(item(page, "again/")).to_be_visible()
+    matches = search(page, "latecomer")
+    expect(matches).to_contain_text("Nothing found")
+    kv.put("again/latecomer", "")
+    expect(page.get_by_text("Keys have changed since this search")).to_be_visible()
+    button(page, "Search").click()
+    matches.get_by_role("link", name="again/latecomer").click()
+    button(page, "Rename…").click()
+    page.get_by_label("New name").fill("again/latecomer2")
+    button(page, "Rename").click()
+    expect(matches.get_by_role("link")).to_have_text(["again/latecomer2"])
+
+
+def test_a_search_names_skipped_secrets_and_takes_a_whole_name_in_a_folder(page: Page, kv: Client) -> None:
+    kv.put("j/a", "apiVersion: v1\nkind: Secret\nstringData: {word: needle}\n")
+    go(page, "keys", "j/")
+    page.get_by_label("Search keys").fill("x")
+    page.get_by_label("Only in j/").check()
+    for word in "needle", "absent":
+        expect(search(page, word, "values")).to_contain_text("Nothing found")
+        expect(page.get_by_text("The values of 1 Secret were not searched")).to_be_visible()
+    for start in "j/a", "a":
+        expect(search(page, start, "prefix").get_by_role("link")).to_have_text(["j/a"])
+
+
+def test_many_matches_have_pages_and_a_far_key_is_selected_in_the_tree(page: Page, kv: Client) -> None:
+    for first in range(0, 300, 100):
+        kv.txn(success=[op_put(f"far/{number:03}", "") for number in range(first, first + 100)])
+    go(page, "key", "far/250")
+    expect(item(page, "far/250")).to_have_attribute("aria-selected", "true")
+    page.get_by_role("treeitem", name="Back to the first entries").click()
+    expect(item(page, "far/000")).to_be_visible()
+    matches = search(page, "far/", "prefix")
+    button(page, "Next matches").click()
+    expect(matches).to_contain_text("Matches 201 to 300, in 300 keys")
+    button(page, "Previous matches").click()
+    expect(matches).to_contain_text("Matches 1 to 200, in the first 200 keys")
+    kv.delete_prefix("far/")
+
+
+def test_deleting_a_folder_spares_a_key_that_was_just_edited(page: Page, kv: Client) -> None:
+    kv.put("edited/a", "old")
+    go(page, "keys", "edited/")
+    expect(item(page, "edited/a")).to_be_visible()
+    page.get_by_label("Live changes").uncheck()
+    button(page, "Delete…").click()
+    expect(button(page, "Delete 1 key")).to_be_enabled()
+    kv.put("edited/a", "new")
+    button(page, "Delete 1 key").click()
+    expect(page.get_by_role("alert")).to_contain_text("deleted nothing")
+    assert kv.get("edited/a").text == "new"
+    button(page, "Delete 1 key").click()
+    expect(item(page, "edited/")).to_be_hidden()  # although live changes are off
+    assert kv.get("edited/a") is None
+
+
+def test_a_lease_shows_all_its_keys_and_is_found_by_its_decimal_id(page: Page, kv: Client) -> None:
+    with kv.lease(600) as lease:
+        for number in range(8):
+            kv.put(f"eight/{number}", "", lease=lease)
+        go(page, "leases")
+        button(page, "and 3 more").click()
+        expect(page.get_by_role("link", name="eight/")).to_have_count(8)
+        page.get_by_label("Lease ID").fill("none")
+        expect(page.get_by_text("No such lease")).to_be_visible()
+        page.get_by_label("Lease ID").fill(str(lease.id))
+        expect(page.get_by_role("link", name="eight/")).to_have_count(8)
+
+
+def test_a_deleted_key_shows_its_last_value_and_can_be_restored(page: Page, kv: Client, cluster) -> None:
+    assert kvctl(cluster, "compaction", str(kv.put("gone", "first"))).code == 0
+    kv.delete("gone")
+    kv.put("gone", "last")
+    kv.delete("gone")
+    go(page, "key", "gone")
+    expect(region(page, "Value")).to_have_text("last")
+    button(page, "Restore this version").click()
+    button(page, "Restore").click()
+    expect(page.get_by_role("dialog")).to_be_hidden()
+    assert kv.get("gone").text == "last"
+
+
+def paste(page: Page, text: str) -> None:
+    page.get_by_label("New value").evaluate(
+        """(field, text) => {
+            const clipboardData = new DataTransfer();
+            clipboardData.setData("text/plain", text);
+            const options = { clipboardData, bubbles: true, cancelable: true };
+            field.dispatchEvent(new ClipboardEvent("paste", options));
+        }""",
+        text,
+    )
+
+
+@pytest.mark.parametrize("text", ["a\r\nb\r\nc", "a\r\nb\nc"], ids=["CRLF", "mixed"])
+def test_a_new_key_keeps_pasted_line_endings_and_a_stored_one_its_own(page: Page, kv: Client, text) -> None:
+    kv.delete("pasted/a")
+    go(page, "keys", "pasted/")
+    button(page, "New key").click()
+    page.get_by_label("Key", exact=True).fill("pasted/a")
+    paste(page, text)
+    expect(page.get_by_label("New value")).to_be_focused()
+    page.keyboard.type("d")
+    save(page)
+    assert kv.get("pasted/a").text == text + "d"
+    kv.put("pasted/b", "x\ny")
+    edit(page, "pasted/b").press("Control+a")
+    paste(page, text)
+    save(page)
+    assert kv.get("pasted/b").text == "a\nb\nc"
+
+
+def test_usage_says_when_it_was_read_and_sizes_have_one_unit(page: Page, kv: Client, has_times: bool) -> None:
+    kv.put("used/a", "x" * 1994)
+    go(page, "usage", "used/")
+    expect(page.get_by_text("2 kB in 1 key")).to_be_visible()
+    kv.put("used/b", "x" * 994)
+    expect(page.get_by_text("As of ")).to_be_visible()
+    button(page, "Read again").click()
+    expect(page.get_by_text("3 kB in 2 keys")).to_be_visible()
+    for view in ["overview", "load"] if has_times else ["overview"]:
+        go(page, view)
+        expect(page.get_by_role("main")).to_contain_text("2.1 GB")
+
+
+@pytest.mark.parametrize("login", [(), ("--user=root:r",)], ids=["none", "changed"])
+def test_a_refused_login_is_not_shown_as_a_lost_quorum(browser: Browser, new_cluster, login) -> None:
+    with (
+        new_cluster(flags={"bcrypt-cost": "4"}) as cluster,
+        running_console(cluster.endpoints, *login) as console,
+        new_page(browser) as page,
+    ):
+        page.goto(f"{console.address}#users:")
+        expect(page.get_by_text("No users")).to_be_visible()
+        assert kvctl(cluster, "user", "add", "root:other").code == 0
+        expect(page.get_by_role("cell", name="root")).to_be_visible()
+        assert kvctl(cluster, "auth", "enable").code == 0
+        expect(page.get_by_role("status").filter(has_text="Login refused")).to_be_visible()
+        expect(page.get_by_role("main")).to_contain_text("Start the console again")
+        expect(page.get_by_role("main")).not_to_contain_text("No majority")
+        go(page, "overview")
+        expect(region(page, "Leader")).not_to_contain_text("None")
+        assert kvctl(cluster, "--user=root:other", "auth", "disable").code == 0
+        expect(region(page, "Health")).to_contain_text("Healthy")
+
+
+def test_the_browser_gets_a_private_file_that_leads_to_the_console(browser, single, tmp_path) -> None:
+    (program := tmp_path / "browser").write_text(f'#!/bin/sh\necho "$@" > {tmp_path}/arguments\n')
+    program.chmod(0o755)
+    variables = "DISPLAY=:99", f"BROWSER={program}", f"HOME={tmp_path}"
+    command = ["env", *variables, sys.executable, "-m", "kvtools", "--endpoints", *single.endpoints, "ui"]
+    with in_terminal(command) as terminal, new_page(browser) as page:
+        url = wait_until(lambda: (tmp_path / "arguments").read_text().strip(), ignoring=FileNotFoundError)
+        (file,) = tmp_path.glob("*.html")
+        assert (url, file.stat().st_mode & 0o777) == (file.as_uri(), 0o600)
+        page.goto(url)
+        expect(region(page, "Health")).to_contain_text("Healthy")
+        terminal.process.terminate()
+        wait_until(lambda: not file.exists())

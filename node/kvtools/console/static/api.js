@@ -9,12 +9,15 @@ const listeners = new Set();
 let socket;
 let lastId = 0;
 // `count` grows with each connection, which starts the page's calls again.
-let connection = { count: 0, isLost: false };
+// `writes` grows with each of this page's own writes.
+let connection = { count: 0, isLost: false, writes: 0 };
 
 function announce(changed) {
   connection = { ...connection, ...changed };
   listeners.forEach((listener) => listener(connection));
 }
+
+export const noteWrite = () => announce({ writes: connection.writes + 1 });
 
 export function connect() {
   socket = new WebSocket(`ws://${location.host}/api${location.search}`);

@@ -9,7 +9,7 @@ export const drafts = new Map();
 export const draftId = (name, isNew) => `${isNew ? "in" : "of"} ${name}`;
 addEventListener("beforeunload", (event) => drafts.size && event.preventDefault());
 
-function lineEnding(text) {
+export function lineEnding(text) {
   if (!text.includes("\r")) return "LF";
   return /\r(?!\n)|(?<!\r)\n/.test(text) ? "Mixed" : "CRLF";
 }

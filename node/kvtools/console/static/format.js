@@ -50,9 +50,10 @@ export const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString("e
 /** Local time like 2026-12-24 14:02:07, which `kvctl get --at` accepts. */
 export const dateAndClock = (seconds) => new Date(seconds * 1000).toLocaleString("sv-SE");
 
+/** In decimal units, like kvctl and the Load page. */
 export function size(bytes) {
-  const power = Math.min(Math.floor(Math.log2(Math.max(bytes * 1.024, 1)) / 10), 4);
-  return `${rounded(bytes / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+  const power = Math.min(Math.floor(Math.log10(Math.max(bytes, 1)) / 3), 4);
+  return `${rounded(bytes / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 }
 
 export function duration(seconds) {

@@ -12,6 +12,7 @@ import { Locks } from "./views/locks.js";
 import { Overview, withSamples } from "./views/overview.js";
 import { Usage } from "./views/usage.js";
 
+const PERMISSIONS_MS = 10_000;
 const SECTIONS = [
   { title: "Overview", views: ["overview"], View: Overview },
   { title: "Keys", views: ["keys", "key"], View: Keys },
@@ -55,7 +56,7 @@ function hueOf(name) {
 
 function Page({ isLost }) {
   const route = useRoute();
-  const session = useCall("hello", {}, { keeps: true }).data;
+  const session = useCall("hello", {}, { keeps: true, everyMs: PERMISSIONS_MS }).data;
   const name = useCall("cluster", {}, { keeps: true }).data?.name ?? "";
   const overview = useCall("overview", {}, { reduce: withSamples }).data;
   const section = SECTIONS.find(({ views }) => views.includes(route.view)) ?? SECTIONS[0];
@@ -92,6 +93,8 @@ function Page({ isLost }) {
         <//>`}
       ${!isLost && overview?.has_quorum === false && section.View !== Overview && html`
         <${Notice} level="warning">No majority of the members answers. What you see here may be out of date.<//>`}
+      ${!isLost && overview?.is_login_refused && section.View !== Overview && html`
+        <${Notice} level="warning"><b>${health.title}.</b> What you see here may be out of date. ${health.text}<//>`}
       ${isReady
         ? html`<${section.View} route=${route} session=${session} overview=${overview} />`
         : html`<${Loading} />`}

@@ -1,4 +1,5 @@
 // Sets up CodeMirror.  It is large, so only text-editor.js imports this file, when an editor opens.
+import { lineEnding } from "../drafts.js";
 import * as cm from "../vendor/codemirror.js";
 
 const LANGUAGES = { json: cm.json, yaml: cm.yaml };
@@ -40,8 +41,11 @@ function breakLine(view) {
   return true;
 }
 
-/** `ending` is what `lineEnding` says about the text. */
-export function createEditor(host, { text, ending, onChange, onSubmit }) {
+/**
+ * `ending` is what `lineEnding` says about the text.  Pasted lines get that ending.  But with `onOtherEnding`,
+ * a text that has no other line break keeps the pasted ones, and that function must replace the editor.
+ */
+export function createEditor(host, { text, ending, cursor = 0, onChange, onSubmit, onOtherEnding }) {
   const language = new cm.Compartment();
   // In a shadow root, CodeMirror needs no <style> element, which the content security policy forbids.
   const root = host.attachShadow({ mode: "open" });
@@ -50,8 +54,17 @@ export function createEditor(host, { text, ending, onChange, onSubmit }) {
     return true;
   };
   const report = ({ docChanged, state: { doc } }) => docChanged && onChange(doc.sliceString(0, doc.length, ending === "CRLF" ? "\r\n" : "\n"));
+  const paste = ({ clipboardData }, { state }) => {
+    const { from, to } = state.selection.main;
+    const [head, tail] = [state.sliceDoc(0, from) + clipboardData.getData("text/plain"), state.sliceDoc(to)];
+    const other = lineEnding(head + tail);
+    if (!onOtherEnding || other === ending || /[\r\n]/.test(state.sliceDoc(0, from) + tail) || !/[\r\n]/.test(head)) return false;
+    onOtherEnding({ text: head + tail, ending: other, cursor: (other === "CRLF" ? head.replaceAll("\r", "") : head).length });
+    return true;
+  };
   const view = new cm.EditorView({
     doc: text,
+    selection: { anchor: cursor },
     root,
     parent: root,
     extensions: [
@@ -63,7 +76,7 @@ export function createEditor(host, { text, ending, onChange, onSubmit }) {
       cm.keymap.of([{ key: "Mod-Enter", run: submit }, { key: "Mod-s", run: submit }, { key: "Enter", run: breakLine, shift: breakLine }]),
       cm.keymap.of([...cm.searchKeymap, ...cm.defaultKeymap, ...cm.historyKeymap]),
       cm.EditorView.contentAttributes.of({ "aria-label": "New value" }),
-      cm.EditorView.domEventHandlers({ beforeinput }),
+      cm.EditorView.domEventHandlers({ beforeinput, paste }),
       cm.EditorView.updateListener.of(report),
     ],
   });

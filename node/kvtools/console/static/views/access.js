@@ -41,7 +41,7 @@ const Roles = ({ roles }) => html`
   <//>`;
 
 export function Access() {
-  const call = useCall("access");
+  const call = useCall("access", {}, { keeps: true, everyMs: 2000 });
   const body = ({ is_enabled, is_own, users, roles }) => html`
     ${!is_enabled && html`<${Notice} level="warning">Authentication is off, so every client may do everything.<//>`}
     ${is_own && html`<${Notice}>These are your own roles. Only a user with the role root sees the others.<//>`}

@@ -1,5 +1,5 @@
 // The small dialogs that write: copy or rename a key, set its TTL, and delete a key or folder.
-import { ask, useCall } from "../api.js";
+import { ask, noteWrite, useCall } from "../api.js";
 import { counted, duration, label, link, toKey } from "../format.js";
 import { Dialog, KeyInput } from "../parts/controls.js";
 import { Notice, Result } from "../parts/states.js";
@@ -20,7 +20,7 @@ export function useWrite(call, onAnswer) {
   const write = (args) => {
     if (state.isBusy) return;
     setState({ isBusy: true });
-    ask(call, args).then(
+    ask(call, args).finally(noteWrite).then(
       (answer) => {
         setState({});
         onAnswer(answer);
@@ -101,7 +101,7 @@ export function DeleteDialog({ name, isFolder = false, onClose }) {
     counting.again();
   });
   const { count, revision } = seen ?? {};
-  const what = isFolder ? "The folder got new keys" : "The key was changed";
+  const what = isFolder ? "A key in the folder was added or changed" : "The key was changed";
   return html`
     <${Dialog} title=${isFolder ? "Delete folder" : "Delete key"} onClose=${onClose}>
       <p class="mono">${label(name)}</p>

@@ -91,6 +91,13 @@ function Editor({ name, isNew, first, onClose, ...secret }) {
   useLayoutEffect(() => {
     if (draft.isEdited) drafts.set(id, draft);
   }, [draft]);
+  // A stored value keeps its line endings.  A new one gets those of the text that is pasted into it.
+  const takesEnding = !draft.isHex && (isNew || !/[\r\n]/.test(first.text));
+  const [pasted, setPasted] = useState();
+  const takeEnding = (other) => {
+    setPasted(other);
+    change({ text: other.text, ending: other.ending, isEdited: true });
+  };
   const convert = (wanted) => {
     try {
       if ((wanted === "hex") !== draft.isHex) change(converted(draft));
@@ -129,8 +136,9 @@ function Editor({ name, isNew, first, onClose, ...secret }) {
           ${language === "json" && html`<button type="button" onClick=${format}>Format</button>`}
           <span class="faint last">${draft.ending} line endings</span>`}
       </div>
-      <${TextEditor} key=${draft.isHex ? "hex" : "text"} text=${draft.text} edit=${edit} ending=${draft.ending} language=${draft.isHex ? "plain" : language}
-        hasFocus=${!isNew && !isReviewing} onChange=${(text) => change({ text, isEdited: true })} onSubmit=${() => form.current.requestSubmit()} />
+      <${TextEditor} key=${draft.isHex ? "hex" : draft.ending} text=${draft.text} edit=${edit} ending=${draft.ending} language=${draft.isHex ? "plain" : language}
+        cursor=${pasted?.text === draft.text ? pasted.cursor : 0} onOtherEnding=${takesEnding && takeEnding}
+        hasFocus=${(!isNew || !!pasted) && !isReviewing} onChange=${(text) => change({ text, isEdited: true })} onSubmit=${() => form.current.requestSubmit()} />
       ${refusal && html`<${Notice} level="bad">${refusal}<//>`}
       ${!isReviewing && !draft.isHex && draft.text && language !== "plain" && html`<${Syntax} text=${draft.text} language=${language} />`}
       <div class="tools">

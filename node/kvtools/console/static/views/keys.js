@@ -1,5 +1,5 @@
 // The keys: a tree or search results on the left, and the chosen key or folder on the right.
-import { useCall } from "../api.js";
+import { useCall, useConnection } from "../api.js";
 import { foldersOf, link, number } from "../format.js";
 import { Checkbox, KeyLink, Path } from "../parts/controls.js";
 import { Empty, Failure, Loading } from "../parts/states.js";
@@ -64,6 +64,12 @@ export function Keys({ route, session }) {
   const [isLive, setLive] = useState(true);
   const [query, setQuery] = useState(null);
   const live = useCall("changes", isLive ? {} : null, { reduce: withLatest });
+  const [searches, setSearches] = useState(0);
+  const search = (wanted) => {
+    setQuery(wanted);
+    setSearches(searches + 1);
+  };
+  const { writes } = useConnection();
   const isKey = route.view === "key" && route.key !== "";
   const folder = isKey ? (foldersOf(route.key).at(-1) ?? "") : route.key;
   // The tree is read after the watch has started, so that no change falls between them.
@@ -73,14 +79,15 @@ export function Keys({ route, session }) {
   return html`
     <div class="split ${isKey ? "has-key" : ""}">
       <section class="card browser" aria-label="Keys">
-        <${SearchForm} folder=${folder} onSearch=${setQuery} />
+        <${SearchForm} folder=${folder} onSearch=${search} />
         <${Failure} call=${live} />
-        ${query && html`<${Matches} key=${JSON.stringify(query)} query=${query} chosen=${route.key} />`}
+        ${query && html`<${Matches} key="${searches} ${writes}" query=${query} chosen=${route.key} report=${live.data} onAgain=${() => search(query)} />`}
         <div class="scrolls" hidden=${!!query}>
           ${wasWatching ? html`<${Tree} chosen=${route.key} isKey=${isKey} isConfined=${session.is_confined} report=${live.data} />` : html`<${Loading} />`}
         </div>
         <footer>
           <${Checkbox} isChecked=${isLive} onChange=${setLive}>Live changes<//>
+          ${!isLive && html`<span>Others' changes are not shown</span>`}
           ${session.is_confined && html`<span>Only keys that you may read</span>`}
         </footer>
       </section>

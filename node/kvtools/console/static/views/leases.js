@@ -27,11 +27,14 @@ export function TimeLeft({ id }) {
   return error ? html`<span title=${error}>Unknown</span>` : data ? html`<${Countdown} lease=${data} readAt=${data.readAt} />` : "…";
 }
 
-function AttachedKeys({ lease: { keys, count } }) {
+function AttachedKeys({ lease: { id, keys, count }, isChosen, onChoose }) {
   if (!count) return html`<span class="faint">${count === null ? "Can't be listed" : "None"}</span>`;
+  const more = `and ${number(count - keys.length)} more`;
   return html`
     ${keys.map((key) => html`<div><${KeyLink} name=${key} /></div>`)}
-    ${count > keys.length && html`<span class="faint">and ${number(count - keys.length)} more</span>`}`;
+    ${count > keys.length && (isChosen
+      ? html`<span class="faint">${more}, which <code>kvctl lease timetolive --keys ${id}</code> lists</span>`
+      : html`<button onClick=${onChoose}>${more}</button>`)}`;
 }
 
 export function Leases({ route }) {
@@ -60,7 +63,7 @@ export function Leases({ route }) {
             <td class="mono">${lease.id}</td>
             <td class="share"><${Countdown} lease=${lease} readAt=${readAt} /></td>
             <td class="number">${duration(lease.granted_s)}</td>
-            <td class="wraps"><${AttachedKeys} lease=${lease} /></td>
+            <td class="wraps"><${AttachedKeys} lease=${lease} isChosen=${wanted.text === lease.id} onChoose=${() => setWanted({ text: lease.id, page: 0 })} /></td>
           </tr>`)}
       <//>
       <footer>

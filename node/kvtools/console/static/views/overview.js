@@ -52,7 +52,7 @@ export function Overview({ overview }) {
   const answering = members.filter(({ version }) => version !== undefined);
   const largest = answering.toSorted((one, other) => other.size - one.size)[0];
   const alarms = [...new Set(answering.flatMap((member) => member.alarms))];
-  const isHidden = members.some(({ role }) => role === "running");
+  const isHidden = overview.is_login_refused || members.some(({ role }) => role === "running");
   return html`
     ${alarms.map((name) => html`<${Notice} level="bad"><b>${name}</b> ${ALARMS[name]}<//>`)}
     ${answering.map(({ name, note }) => note && html`<${Notice} level="warning"><b>${name}</b> ${note}<//>`)}

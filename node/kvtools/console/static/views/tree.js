@@ -1,5 +1,5 @@
 // The tree of keys.  Each open folder reads its own entries, and reads them again after a change in it.
-import { useCall } from "../api.js";
+import { useCall, useConnection } from "../api.js";
 import { counted, foldersOf, label, link, number } from "../format.js";
 import { Icon } from "../parts/icons.js";
 import { Empty, Failure, Loading } from "../parts/states.js";
@@ -27,6 +27,12 @@ function useEntries(folder, page, report) {
     const isAffected = ({ key, kind }) => kind !== "changed" && key.startsWith(folder);
     if (report.has_gap || report.changes.some(isAffected)) setOutdated(true);
   }, [report]);
+  // Without live changes, no report tells of this page's own writes.
+  const { writes } = useConnection();
+  const firstWrites = useRef(writes);
+  useLayoutEffect(() => {
+    if (!report && writes !== firstWrites.current) call.again();
+  }, [writes]);
   return call;
 }
 
@@ -71,6 +77,16 @@ function Folder({ folder, level, tree }) {
   useEffect(() => {
     if (onlyFolder && level <= OPENED_LEVELS) tree.setOpen(onlyFolder, true);
   }, [onlyFolder]);
+
+  // Turn to the page of the chosen key, but only once, so that the user can turn away from it.
+  const sought = useRef();
+  useEffect(() => {
+    if (next === undefined || sought.current === tree.chosen) return;
+    sought.current = tree.chosen;
+    if (!tree.chosen.startsWith(folder) || tree.chosen === folder) return;
+    const entry = folder + tree.chosen.slice(folder.length).match(/^[^/]*\/?/)[0];
+    if (entry < page.start || (next && entry >= next)) setPage({ start: entry, limit: PAGE_ROWS });
+  }, [tree.chosen, next]);
 
   const more = () => setPage(page.limit < MAX_ROWS ? { ...page, limit: page.limit + PAGE_ROWS } : { start: next, limit: PAGE_ROWS });
   const toStart = () => setPage({ start: "", limit: PAGE_ROWS });

@@ -1,6 +1,6 @@
 // What fills the store: the bytes under each entry of a folder, and its largest keys.
 import { useCall } from "../api.js";
-import { counted, label, link, number, size } from "../format.js";
+import { clock, counted, label, link, number, size } from "../format.js";
 import { Card, KeyLink, Path, Table } from "../parts/controls.js";
 import { ConfinedNotice, Empty, Failure, Meter, Notice, Progress } from "../parts/states.js";
 import { html } from "../preact.js";
@@ -36,7 +36,7 @@ function Entries({ data }) {
 }
 
 export function Usage({ route, session, overview }) {
-  const call = useCall("usage", { key: route.key });
+  const call = useCall("usage", { key: route.key }, { reduce: (_, answer) => ({ ...answer, readAt: Date.now() / 1000 }) });
   const { data } = call;
   const folder = data?.key ?? route.key;
   const isDone = data && !call.isRunning && !call.isStopped && !call.error;
@@ -46,6 +46,7 @@ export function Usage({ route, session, overview }) {
     <span class="tools">
       ${folder && html`<a href=${link("usage")}>All keys</a><${Path} name=${folder} view="usage" />`}
       ${data && html`<span class="badge">${size(data.size)} in ${counted(data.scanned, "key")}</span>`}
+      ${isDone && html`<span class="faint">As of ${clock(data.readAt)}</span><button onClick=${call.again}>Read again</button>`}
       <a class="button" href=${link("keys", folder)}>Browse</a>
     </span>`;
   return html`
