@@ -206,9 +206,37 @@ def test_a_name_that_services_cannot_have_is_refused(api_server: ApiServer, name
         ),
         pytest.param(
             {"tls": {"client": {"secretName": "a"}, "peer": {"secretName": "b"}}},
-            {"tls": None},
+            {"tls": {"managed": False, "client": None, "peer": None}},
             None,
             id="tls-turned-off",
+        ),
+        *(
+            pytest.param(
+                {"tls": tls}, {"tls": None}, "set tls: {managed: false}", id=f"tls-left-out-{next(iter(tls))}"
+            )
+            for tls in (
+                {"managed": True},
+                {"issuerRef": {"name": "a"}},
+                {"client": {"secretName": "a"}, "peer": {"secretName": "b"}},
+            )
+        ),
+        pytest.param({"tls": {"managed": False}}, {"tls": None}, None, id="unused-tls-left-out"),
+        pytest.param({"auth": {"managed": True}}, {"auth": None}, "locked out", id="auth-left-out"),
+        pytest.param(
+            {"auth": {"managed": True}}, {"auth": {"managed": False}}, "locked out", id="auth-unmanaged"
+        ),
+        pytest.param(
+            {"auth": {"managed": True}},
+            {"auth": {"managed": None, "secretName": "a"}},
+            None,
+            id="auth-by-hand",
+        ),
+        pytest.param({"auth": {"secretName": "a"}}, {"auth": None}, "locked out", id="login-left-out"),
+        pytest.param(
+            {"auth": {"secretName": "a"}},
+            {"auth": {"managed": False, "secretName": None}},
+            None,
+            id="auth-is-off",
         ),
         pytest.param(
             {},

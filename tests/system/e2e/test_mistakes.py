@@ -154,4 +154,4 @@ def test_the_operator_asks_for_a_password_and_uses_it(cluster: Cluster, workload
     workload.patch("kvcluster", "demo", {"spec": {"auth": {"secretName": "root"}}})
     cluster.wait_settled(3, TIMEOUT_S)
     cluster.etcdctl("--user=root:secret", "auth", "disable")
-    workload.patch("kvcluster", "demo", {"spec": {"auth": None}})
+    workload.patch("kvcluster", "demo", {"spec": {"auth": {"managed": False, "secretName": None}}})

@@ -52,7 +52,7 @@ def checked(timeline: Timeline, client: TlsWriter, step: str) -> Iterator[None]:
     client.assert_nothing_lost()
 
 
-def change(cluster: Cluster, tls: dict[str, object] | None) -> None:
+def change(cluster: Cluster, tls: dict[str, object]) -> None:
     cluster.kubernetes.patch("kvcluster", cluster.name, {"spec": {"tls": tls}})
     cluster.wait_settled(3, TIMEOUT_S)
 
@@ -116,5 +116,5 @@ def test_the_cluster_moves_to_the_users_secrets(cluster: Cluster, client: TlsWri
 
 def test_tls_is_turned_off(cluster: Cluster, client: TlsWriter, timeline: Timeline):
     with checked(timeline, client, "TLS turned off"):
-        change(cluster, None)
+        change(cluster, {"managed": False, "client": None, "peer": None})
     assert (cluster.schemes("client"), cluster.schemes("peer")) == ({"http"}, {"https"})

@@ -91,6 +91,22 @@ spec:
                 && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
               fieldPath: .spec.grants
               message: "grants need auth.managed or auth.secretName: without a login, everybody gets all keys"
+            # `kubectl apply` removes what a manifest leaves out.
+            - rule: >-
+                has(self.spec.tls) || !has(oldSelf.spec.tls) || !(has(oldSelf.spec.tls.client)
+                || has(oldSelf.spec.tls.issuerRef) || (has(oldSelf.spec.tls.managed) && oldSelf.spec.tls.managed))
+              fieldPath: .spec.tls
+              message: "tls can't be left out, because the cluster uses it. To turn it off, set tls: {managed: false}"
+            - rule: >-
+                !has(oldSelf.spec.auth) || !has(oldSelf.spec.auth.managed) || !oldSelf.spec.auth.managed || (has(self.spec.auth)
+                && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
+              fieldPath: .spec.auth
+              message: >-
+                auth.managed can't be left out, because the operator would be locked out. To manage authentication
+                yourself, set auth.secretName to the Secret with root's password, by default NAME-root
+            - rule: has(self.spec.auth) || !has(oldSelf.spec.auth) || !has(oldSelf.spec.auth.secretName)
+              fieldPath: .spec.auth
+              message: "auth can't be left out, because the operator would be locked out. If authentication is off, set auth: {managed: false}"
             - rule: size(self.metadata.name) <= 40
               message: "metadata.name must be at most 40 characters: pod and DNS names are made from it"
             - rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
@@ -699,10 +715,11 @@ spec:
                   description: >-
                     Certificates for encrypted connections: set managed, or name Secrets with the keys tls.crt, tls.key
                     and ca.crt. Without this section, clients connect without encryption. Members use a renewed
-                    certificate without a restart. You can add, change or remove the section in a running cluster.
+                    certificate without a restart. You can add or change the section in a running cluster. To turn TLS off,
+                    replace it with `managed: false`.
                   x-kubernetes-validations:
                     - rule: has(self.managed) || has(self.issuerRef) || has(self.client) || has(self.peer)
-                      message: tls needs both client and peer, or managed. For a cluster without TLS, remove the section
+                      message: tls needs both client and peer, or managed. For a cluster without TLS, set managed to false
                     - rule: "!(has(self.issuerRef) || (has(self.managed) && self.managed)) || !(has(self.client) || has(self.operator))"
                       message: tls.managed and tls.issuerRef take no Secrets. Remove one or the other
                     - rule: "!has(self.issuerRef) || !has(self.managed) || self.managed"

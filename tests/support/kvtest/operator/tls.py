@@ -75,7 +75,7 @@ def change_tls(world: World) -> str:
     managed = {"managed": True, "overlapSeconds": 5, "authorityGeneration": world.random.choice([0, 1])}
     # The operator can't give KVUsers a certificate of these authorities.
     own = {**own_secrets(world, world.random.choice("ab")), "clientAuth": "None"}
-    tls = world.random.choice([None, managed, managed, own])
+    tls = world.random.choice([{"managed": False}, managed, managed, own])
     world.change_spec({"tls": tls})
     return f"sets tls to {tls}"
 
