@@ -18,12 +18,11 @@ from kvoperator.cluster.lanes.certificates.plan import (
     groups_of,
     plan_certificates,
 )
-from kvoperator.cluster.lanes.certificates.secrets import changed_content, state_of
+from kvoperator.cluster.lanes.certificates.secrets import changed_content, owners_of, state_of
 from kvoperator.cluster.lanes.table import Lane
 from kvoperator.cluster.plan.changes import Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.errors import KubeConflictError, KubeRefusedError
-from kvoperator.manifests.metadata import owner_reference
 from kvoperator.model import names
 from kvoperator.model.conditions import ConditionType
 
@@ -67,7 +66,7 @@ def _secret_patch(
     metadata = {
         "labels": {**common.get("labels", {}), **names.common_labels(observed.name, "certificate")},
         "annotations": {**common.get("annotations", {}), **annotations},
-        "ownerReferences": [owner_reference("KVCluster", observed.name, observed.uid)],
+        "ownerReferences": owners_of(write.secret, context),
     }
     return {"metadata": metadata, "data": data}
 

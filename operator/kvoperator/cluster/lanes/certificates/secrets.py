@@ -11,12 +11,13 @@ from kvoperator.base.certificates import KeyPair
 from kvoperator.clients.kube import Manifest
 from kvoperator.cluster.lanes.certificates.plan import SecretState, Step, Write
 from kvoperator.cluster.plan.decision import Context
-from kvoperator.manifests.metadata import is_owned_by
+from kvoperator.manifests.metadata import is_owned_by, owner_reference
 from kvoperator.model import names
 from kvoperator.model.memo import memoized
 from kvoperator.model.status import from_timestamp, to_timestamp
+from kvoperator.model.tls import client_ca_secret
 
-__all__ = ["changed_content", "state_of"]
+__all__ = ["changed_content", "owners_of", "state_of"]
 
 
 def _data(secret: Manifest | None, key: str) -> bytes:
@@ -45,6 +46,23 @@ def _bundle(authority: Manifest | None) -> bytes:
     return bundle if issuing_authority in bundle else issuing_authority + b"".join(_expiries_s(bundle))
 
 
+def owners_of(secret: str, context: Context) -> list[Manifest]:
+    """The KVCluster, and for the clients' CA also the PVCs: Kubernetes keeps a Secret while any owner exists.
+
+    So applications still trust a cluster that adopts these volumes, but one with new volumes gets a new CA.
+    """
+    observed = context.observed
+    claims = context.own_claims if secret == client_ca_secret(observed.name) else ()
+    return [
+        owner_reference("KVCluster", observed.name, observed.uid),
+        *(
+            {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": claim.name, "uid": claim.uid}
+            for claim in claims
+            if claim.member_id is not None and not claim.is_terminating
+        ),
+    ]
+
+
 def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> SecretState:
     observed = context.observed
     metadata = secret["metadata"]
@@ -59,7 +77,7 @@ def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> 
     return SecretState(
         version=metadata["resourceVersion"],
         is_ours=is_owned or names.common_labels(observed.name, "certificate").items() <= labels.items(),
-        is_owned=is_owned,
+        is_owned=all(is_owned_by(secret, owner["uid"]) for owner in owners_of(metadata["name"], context)),
         is_labelled=not context.spec.common_metadata.patch_for(metadata),
         is_user_supplied=is_authority and certificates.is_foreign_authority(pair.certificate),
         facts=certificates.certificate_info(pair),
