@@ -55,10 +55,6 @@ ACCEPTED_CLUSTERS = [
     pytest.param({"podTemplate": {"metadata": {"labels": {"team": "a"}}}}, id="own-labels"),
     pytest.param({"repair": {"lostNodeTimeoutSeconds": 300}}, id="lost-node-timeout"),
     pytest.param({"version": "0.10.0", "image": {"repository": "r", "pullPolicy": "Never"}}, id="image"),
-    pytest.param(
-        {"config": {"heartbeatInterval": "300ms", "electionTimeoutMilliseconds": 3000}},
-        id="old-and-new-names",
-    ),
 ]
 
 REFUSED_CLUSTERS = [

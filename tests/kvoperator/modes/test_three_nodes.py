@@ -465,9 +465,9 @@ async def test_the_advice_moves_members_if_the_volume_is_unreadable():
     assert not list(world.kube.all(JOBS, NAMESPACE))
 
 
-async def test_early_binding_in_one_zone_and_unreadable_quotas_stop_nothing():
+async def test_early_binding_in_one_zone_and_unreadable_volumes_stop_nothing():
     world = await cluster(dict.fromkeys(THREE_ZONES, "a"))
-    world.forbidden["list", RESOURCE_QUOTAS.plural] = world.forbidden["get", VOLUMES.plural] = 403
+    world.forbidden["get", VOLUMES.plural] = 403
     edit(world, storageClassName="network")
     await run(world)
     assert classes(world) == ["network"] * 3

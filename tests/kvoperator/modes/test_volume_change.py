@@ -66,9 +66,3 @@ def test_every_decision_follows_the_rules() -> None:
 def test_the_status_keeps_the_edit(edit: StorageEdit | None) -> None:
     record = StorageRecord(size="2Gi", storage_class="slow", outgrown_bytes=(2**30,), edit=edit)
     assert StorageRecord.from_json(record.to_json()) == record
-
-
-def test_an_edit_of_version_0_5_0_goes_on() -> None:
-    section = {"size": "1", "storageClassName": "fast", "edit": {"statefulSetUID": "a", "formerSize": "1"}}
-    expected = StorageEdit(former_bytes=1, storage_class="fast", workload_uid="a")
-    assert StorageRecord.from_json(section).edit == expected

@@ -215,13 +215,18 @@ def test_replace_takes_a_reader_but_recover_and_detach_do_not(apps: Namespace) -
 
 def test_recover_takes_the_advised_member_and_reports_a_refusal(apps: Namespace) -> None:
     apps.cluster()
-    apps.report(serves=False, message=ADVICE)
+    advice = {"recoverFrom": "demo-0", "appliedEntries": {"demo-0": 9}}
+    apps.report(serves=False, message=ADVICE, advice=advice)
 
     def refuse() -> None:
-        assert apps.take_request() == {"kvcluster.dev/recover-from": "demo-0"}
+        asked = {"kvcluster.dev/recover-from": "demo-0"}
+        assert apps.take_request() == asked
+        metadata = {"name": "refused", "annotations": asked}
         about = {"kind": "KVCluster", "namespace": apps.name, "uid": apps.live()["metadata"]["uid"]}
         message = "kvcluster.dev/recover-from=demo-0 is refused: a quorum answers"
-        apps.create("Event", "refused", involvedObject=about, reason="RequestRefused", message=message)
+        apps.create(
+            "Event", "", metadata=metadata, involvedObject=about, reason="RequestRefused", message=message
+        )
 
     text = apps.fails("recover --yes", refuse)
     assert "deletes the volumes of demo-1, demo-2" in text
