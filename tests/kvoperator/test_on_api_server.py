@@ -21,7 +21,7 @@ from kvoperator.clients.login import log_in
 from kvoperator.errors import KubeConflictError, KubeRefusedError, LeadershipLostError
 from kvoperator.manifests.credentials import content_of
 from kvoperator.manifests.services import headless_service
-from kvoperator.model.names import ANNOTATION_HANDOVERS, common_labels
+from kvoperator.model.names import ANNOTATION_HANDOVERS, DEFAULTS_MARK, common_labels
 from kvoperator.runtime.leader import Leadership
 from kvtest.documents import blocks
 from kvtest.operator.apiserver import ApiServer
@@ -340,7 +340,7 @@ def test_a_blind_operator_hands_the_lease_over_and_keeps_running(
         )
         assert code == 200, made
 
-    manifest = cluster("dark") | {"metadata": {"name": "dark"}}
+    manifest = cluster("dark") | {"metadata": {"name": "dark", "annotations": DEFAULTS_MARK}}
     manifest["spec"]["paused"] = True
     create(
         CLUSTER_PATH.replace(NAMESPACE, namespace),

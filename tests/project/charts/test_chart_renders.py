@@ -153,6 +153,13 @@ def test_optional_objects_are_created_only_on_request(kind, setting):
     assert len(of_kind(render(setting), kind)) == 1
 
 
+@pytest.mark.parametrize(("mode", "passed"), [("Auto", "Enforce"), ("Enforce", "Enforce"), ("Warn", "Warn")])
+def test_only_warn_turns_consent_off(mode, passed):
+    (deployment,) = of_kind(render(f"consent.mode={mode}"), "Deployment")
+    (container,) = deployment["spec"]["template"]["spec"]["containers"]
+    assert {"name": "KVOPERATOR_CONSENT", "value": passed} in container["env"]
+
+
 def test_a_single_replica_has_no_disruption_budget():
     assert len(of_kind(render(), "PodDisruptionBudget")) == 1
     assert of_kind(render("replicaCount=1"), "PodDisruptionBudget") == []

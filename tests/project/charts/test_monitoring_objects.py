@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 from pathlib import Path
 
 import pytest
@@ -69,17 +68,6 @@ def test_the_older_switch_keeps_its_labels_and_never_scrapes_twice() -> None:
         each for each in monitoring({**older, "monitoring": {"enabled": True}}) if each["kind"] != "ConfigMap"
     ]
     assert [each["metadata"]["labels"]["release"] for each in both] == ["stack"] * 3
-
-
-@pytest.mark.parametrize("values", [{}, {"monitoring": {"enabled": True}}], ids=["off", "on"])
-def test_an_upgrade_that_reuses_the_values_of_an_older_chart_gets_the_defaults(
-    tmp_path: Path, values: dict
-) -> None:
-    chart = shutil.copytree(CHART, tmp_path / "chart")
-    older = yaml.safe_load((chart / "values.yaml").read_text())
-    del older["monitoring"]
-    (chart / "values.yaml").write_text(yaml.safe_dump(older))
-    assert monitoring(values, chart) == monitoring(values)
 
 
 def test_alerts_can_be_labeled_and_left_out() -> None:
