@@ -88,22 +88,25 @@ class Hash(NamedTuple):
         return cls(*_HASH.unpack(data))
 
 
-def decode_changes(pieces: Iterable[bytes]) -> Iterator[Change]:
+def decode_changes(pieces: Iterable[bytes], limit_bytes: int = 1 << 62) -> Iterator[Change]:
     """Yield the changes in a stream of bytes.
 
     Raises:
-        ValueError: The stream ends inside a change, or has an unknown kind.
+        ValueError: The stream ends inside a change, has an unknown kind, or claims to exceed the limit.
     """
     buffer = bytearray()
     for piece in pieces:
         buffer += piece
         while len(buffer) >= _CHANGE.size:
             kind, revision, time_ms, size = _CHANGE.unpack_from(buffer)
+            if size > limit_bytes:
+                raise ValueError(f"it unpacks to an impossible size, with a change of {size} bytes")
             end = _CHANGE.size + size
             if len(buffer) < end:
                 break
             yield Change(Kind(kind), revision, time_ms, bytes(buffer[_CHANGE.size : end]))
             del buffer[:end]
+            limit_bytes -= end
     if buffer:
         raise ValueError("it ends inside a change")
 

@@ -23,6 +23,7 @@ __all__ = [
     "MAX_SUB",
     "NO_REVISION",
     "REVISIONS_END",
+    "REVISION_MARGIN",
     "WIDE_REVISION",
     "Versions",
     "dict_key_of",
@@ -48,6 +49,9 @@ _SUB_MASK: Final = MAX_SUB
 #: be copied.  At 20,000 writes a second, it takes 50 years to get from the first limit to the second, and 50
 #: more to reach 2^63.
 MAX_RAISED_REVISION: Final = (1 << 63) - (1 << 46)
+#: A cluster that may have lost writes skips this many revisions, so that it uses none of theirs again.  That
+#: covers an hour at 250,000 writes a second.
+REVISION_MARGIN: Final = 1_000_000_000
 MAX_COPIED_REVISION: Final = (1 << 63) - (1 << 45)
 
 #: From this main revision on, packed revisions have more than 64 bits.

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from kvnode.net.tls.names import address_of
+
 __all__ = ["AccessRules"]
 
 ANY = "*"
 
 
 class AccessRules(NamedTuple):
-    """``--host-whitelist`` and ``--cors``; an empty set allows everything, like ``*``."""
+    """``--host-whitelist`` and ``--cors``.  An empty set allows every host, but no origin."""
 
     host_whitelist: frozenset[str] = frozenset()
     cors: frozenset[str] = frozenset()
@@ -30,9 +32,20 @@ class AccessRules(NamedTuple):
             "Add it to --host-whitelist, or use TLS, which allows every host name.\n"
         )
 
+    def allows_origin(self, origin: str, host_header: str) -> bool:
+        """Whether to serve a request with this ``Origin``, which browsers add to POSTs and WebSockets.
+
+        Some WebSocket libraries name the server itself.  No page can have that origin, unless it is a host
+        name, which a page's owner can point at this server.
+        """
+        if ANY in self.cors or origin in self.cors:
+            return True
+        host = _host_of(host_header)
+        return origin.partition("://")[2] == host_header and (host == "localhost" or bool(address_of(host)))
+
     def cors_headers(self, origin: str | None) -> Sequence[tuple[str, str]]:
         """Return the headers that let a web page of ``origin`` read the answer."""
-        if not self.cors or ANY in self.cors:
+        if ANY in self.cors:
             return _cors(ANY)
         return _cors(origin) if origin is not None and origin in self.cors else ()
 

@@ -61,10 +61,16 @@ async def join(
 
     Raises:
         ForeignArchiveError: The archive belongs to a cluster with another ID.
+        BackupError: The archive is encrypted, and new files would not be.
     """
     cluster_id = (await current(client)).cluster_id
     catalogs = await in_thread(lambda: archive.catalogs(cluster_id))
     newest = catalogs[-1]
+    snapshots = [file for catalog in catalogs for file in sorted(catalog.snapshot_data)]
+    if snapshots and snapshots[-1].name.endswith(".age") and not archive.has_key:
+        raise BackupError(
+            f"{archive.store} is encrypted, but no key was given. To stop encrypting, use another folder"
+        )
 
     async def add_note(catalog: Catalog, note: UnprovenBoundary | Resumed) -> Catalog:
         if note in catalog.notes(type(note)):

@@ -148,7 +148,7 @@ def put(**params: Any) -> None:
     "--range",
     "is_range",
     is_flag=True,
-    help="Confirm that RANGE_END is the end of a range, to skip the warning.",
+    help="Confirm that RANGE_END is the end of a range, and not a second key.",
 )
 @click.option("--prev-kv", is_flag=True, help="Print the deleted keys and values.")
 def delete(**params: Any) -> None:
@@ -157,6 +157,11 @@ def delete(**params: Any) -> None:
 
     request = delete_request(params)
     if params["range_end"] is not None and not params["is_range"]:
+        if not session().etcd_name:
+            raise click.UsageError(
+                f"this deletes all keys from {quoted(params['key'])} up to {quoted(params['range_end'])}."
+                " If you mean that, add --range. Otherwise delete one key at a time"
+            )
         _warn_and_wait(params["key"], params["range_end"])
     response = session().run(lambda client: client.call(methods.DELETE_RANGE, request))
     session().printer().delete(response)
@@ -172,7 +177,7 @@ def compaction(revision: int, physical: bool) -> None:
 
 
 def _warn_and_wait(key: str, range_end: str) -> None:
-    """Warn and wait, because the user may have meant two keys and not the range between them."""
+    """Warn and wait like etcdctl, because the user may have meant two keys and not the range between them."""
     click.echo(
         f"Warning: Keys between {quoted(key)} and {quoted(range_end)} will be deleted. "
         f"Please interrupt the command within next {_WARNING_S} seconds to cancel. "

@@ -115,21 +115,30 @@ def alarm_list() -> None:
 
 
 @alarm.command("disarm")
-def alarm_disarm() -> None:
-    """Clear all active alarms, and let a cluster that was switched to another one take writes again."""
+@click.option(
+    "--fence", is_flag=True, help="Also let a cluster that was switched to another one take writes again."
+)
+def alarm_disarm(fence: bool) -> None:
+    """Clear all active alarms."""
 
     async def disarm(client: Client) -> None:
+        from kvclient._services.follow import control
         from kvnode.pb import rpc_pb2
+        from kvnode.pb.follow_pb2 import FollowRequest
 
         # Combines several responses, so it has no header.
         cleared = rpc_pb2.AlarmResponse()
         state = await follow_state(client)
+        if fence and state.fenced_by:
+            await control.step(
+                client, FollowRequest(step=FollowRequest.RESUME_WRITES, switch_id=state.fenced_by)
+            )
         active = await client.maintenance.alarms()
         for member_alarm in active.alarms:
             response = await client.maintenance.disarm(member_alarm)
             cleared.alarms.extend(response.alarms)
         session().printer().alarms(cleared)
-        if state.fenced_by:
+        if fence and state.fenced_by:
             click.echo(
                 f"This cluster takes writes again.  It had been switched to {state.replaced_by}.", err=True
             )

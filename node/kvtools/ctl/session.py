@@ -115,9 +115,11 @@ class Session:
         """
         from kvclient._transport.environment import FollowedSecret
 
+        from kvtools.ctl.member_pod import leaves_own_cluster
+
         given = self._given = self._given or self._access()
         try:
-            access = given.with_secret()
+            access = given if leaves_own_cluster(given.endpoints) else given.with_secret()
             self.endpoints = tuple(access.endpoints)
             self.user = access.user
             self.password = access.password or self.password

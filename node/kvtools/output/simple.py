@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from kvclient._services.watch import WatchBatch
 from kvnode.pb import kv_pb2, rpc_pb2
 
-from kvtools.output.go_text import duration, hex_escaped, size
+from kvtools.output.go_text import duration, hex_escaped, quoted, size
 from kvtools.output.printer import (
     AnswerView,
     ClusterState,
@@ -117,9 +117,9 @@ class SimplePrinter(Printer):
             initial_cluster += [f"{member_name}={url}" for url in member.peerURLs]
         initial_cluster.sort()
         write_line("")
-        write_line(f'ETCD_NAME="{name}"')
-        write_line(f'ETCD_INITIAL_CLUSTER="{",".join(initial_cluster)}"')
-        write_line(f'ETCD_INITIAL_ADVERTISE_PEER_URLS="{",".join(response.member.peerURLs)}"')
+        write_line(f"ETCD_NAME={_setting(name)}")
+        write_line(f"ETCD_INITIAL_CLUSTER={_setting(','.join(initial_cluster))}")
+        write_line(f"ETCD_INITIAL_ADVERTISE_PEER_URLS={_setting(','.join(response.member.peerURLs))}")
         write_line('ETCD_INITIAL_CLUSTER_STATE="existing"')
 
     def cluster(self, state: ClusterState) -> None:
@@ -253,3 +253,8 @@ def unused_percent(status: rpc_pb2.StatusResponse) -> int:
 
 def _bool_text(value: bool) -> str:
     return "true" if value else "false"
+
+
+def _setting(value: str) -> str:
+    """Quote like etcdctl, and also keep a shell from running what a member has put into its name."""
+    return quoted(value).replace("$", "\\$").replace("`", "\\`")

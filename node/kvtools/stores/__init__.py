@@ -3,7 +3,6 @@
 All calls block, and may come from several threads. The libraries are imported when they are first needed.
 """
 
-import logging
 import re
 from pathlib import Path
 
@@ -57,12 +56,11 @@ def open_store(url: str, options: StoreOptions | None = None) -> Store:
 
 
 def _check_folder(path: str, options: StoreOptions) -> None:
-    """Raise an error or warn if the user probably didn't mean this local folder."""
+    """Raise an error if the user probably didn't mean this local folder."""
     if path.startswith("~/") and not Path(path).exists():
         raise StoreError(f"the shell has not expanded the ~ in {path!r}; write $HOME{path[1:]}")
     if options.endpoint or options.region:
-        logging.getLogger(__name__).warning(
-            "%r is a local folder, so the endpoint and the region are ignored."
-            " A bucket's URL begins with s3://, gs:// or az://",
-            path,
+        raise StoreError(
+            f"{path!r} is a local folder, but an endpoint or a region was given."
+            " A bucket's URL begins with s3://, gs:// or az://"
         )

@@ -29,7 +29,9 @@ def pack(pieces: Iterable[bytes], key: Key | None = None, *, compress: bool = Tr
 
 
 def unpack(pieces: Iterable[bytes], key: Key | None = None, *, name: str = "the file") -> Iterator[bytes]:
-    """The content of a file. Its first bytes tell how it is packed; a plain file passes unchanged.
+    """The content of a file. Its first bytes tell how it is packed.
+
+    With a key, it must be encrypted. Without one, a plain file passes unchanged.
 
     Damage may show only at the end, so rely on nothing before the iterator has ended.
 
@@ -39,6 +41,9 @@ def unpack(pieces: Iterable[bytes], key: Key | None = None, *, name: str = "the 
     start, pieces = _peek(pieces)
     if start.startswith(_AGE):
         start, pieces = _peek(_decrypted(pieces, key, name))
+    elif key is not None:
+        # Whoever can write to the store could otherwise plant data without knowing the key.
+        raise WrongKeyError(f"{name} is not encrypted; if you trust it, read it without a key")
     yield from _decompressed(pieces, name) if start.startswith(_ZSTD) else pieces
 
 

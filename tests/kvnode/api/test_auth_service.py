@@ -153,10 +153,7 @@ async def test_a_wrong_name_and_a_wrong_password_get_the_same_error(member: Secu
 async def test_a_user_without_password_can_not_log_in(member: SecuredMember) -> None:
     options = auth.UserAddOptions(no_password=True)
     await member.administer("UserAdd", pb.AuthUserAddRequest(name="cn", options=options, password="pw"))
-    assert await member.client.refused("Auth/Authenticate", credentials("cn", "pw")) == (
-        grpc.StatusCode.UNKNOWN,
-        "auth: authentication failed, password was given for no password user",
-    )
+    assert await member.client.refused("Auth/Authenticate", credentials("cn", "pw")) == FAILED
     change = pb.AuthUserChangePasswordRequest(name="cn", password="new")
     revision = member.member.applier.auth.revision
     for user, reason in ("root", "delete the user and add it again"), ("both", "permission denied"):

@@ -161,6 +161,15 @@ async def test_a_late_deletion_removes_the_key_unless_a_repeated_call_has_taken_
     assert bool(served.member.applier.store.index.latest(place.key)) == is_repeated
 
 
+async def test_a_late_deletion_spares_a_key_that_may_hold_the_lock(served: ServedMember) -> None:
+    """A client's own recipe takes the lock with a key that it finds, and writes nothing."""
+    queueing, call = new_queueing(served), new_call()
+    place = await queueing.enqueue(b"lock/", await queueing.lease(0, call), None, call)
+    (await give_up_while_cut_off(served, queueing, place))()
+    await until(lambda: not len(queueing.withdrawals))
+    assert served.member.applier.store.index.latest(place.key)
+
+
 async def test_a_deletion_is_not_repeated_after_the_lease_has_ended(served: ServedMember) -> None:
     queueing, call = new_queueing(served), new_call()
     place = await queueing.enqueue(b"lock/", await queueing.lease(0, call), None, call)

@@ -48,7 +48,7 @@ def read(tmp_path):
     ids=str,
 )
 def test_data_go_to_the_volume_and_none_are_passed_over(read, tmp_path, given, expected):
-    assert read(**given).data_dir == tmp_path / expected
+    assert read(**BITNAMI | given).data_dir == tmp_path / expected
 
 
 def test_the_operators_image_keeps_the_defaults_that_worked(read):
@@ -59,7 +59,10 @@ def test_the_operators_image_keeps_the_defaults_that_worked(read):
 @pytest.mark.parametrize(
     ("given", "host"),
     [
-        ({}, "0.0.0.0"),
+        ({"ETCD_ROOT_PASSWORD": "s3cret"}, "0.0.0.0"),
+        ({"data": ["default.etcd"]}, "0.0.0.0"),
+        ({"ETCD_INITIAL_CLUSTER_STATE": "existing"}, "0.0.0.0"),
+        ({"ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:2379"}, "0.0.0.0"),
         ({"command": "etcd", **BITNAMI}, "0.0.0.0"),
         ({"command": "/usr/local/bin/etcd"}, "localhost"),
         ({"KUBERNETES_SERVICE_HOST": "10.96.0.1"}, "localhost"),
@@ -79,8 +82,8 @@ def test_clients_are_told_the_name_that_peers_use(read):
 def test_bitnamis_other_ways_to_give_a_setting(read, tmp_path):
     file = tmp_path / "opt/bitnami/etcd/conf/etcd.yaml"
     (secret := tmp_path / "file").write_text("s3cret\n")
-    assert read(ETCD_CFG_NAME="a").name == "a"
-    assert read(ETCD_NAME_FILE=str(secret)).name == "s3cret"
+    assert read(ETCD_CFG_NAME="a", **BITNAMI).name == "a"
+    assert read(ETCD_NAME_FILE=str(secret), **BITNAMI).name == "s3cret"
     file.parent.mkdir(parents=True)
     file.write_text("name: b")
     config = read(ETCD_ROOT_PASSWORD_FILE=str(secret))
@@ -91,12 +94,13 @@ def test_bitnamis_other_ways_to_give_a_setting(read, tmp_path):
 @pytest.mark.parametrize(
     ("given", "message"),
     [
+        ({}, "all addresses without a password"),
         ({"ETCD_ROOT_PASSWORD": ""}, "ETCD_ROOT_PASSWORD is empty"),
         ({"ALLOW_NONE_AUTHENTICATION": "no"}, "ETCD_ROOT_PASSWORD is empty"),
         ({"ETCD_ROOT_PASSWORD": "x" * 73}, "at most 72 bytes"),
         ({"ETCD_ROOT_PASSWORD_FILE": "/missing", **BITNAMI}, "cannot read /missing"),
-        ({"ETCD_START_FROM_SNAPSHOT": "yes"}, "kvctl snapshot restore"),
-        ({"ETCD_DISASTER_RECOVERY": "yes"}, "kvctl backup"),
+        ({"ETCD_START_FROM_SNAPSHOT": "yes", **BITNAMI}, "kvctl snapshot restore"),
+        ({"ETCD_DISASTER_RECOVERY": "yes", **BITNAMI}, "kvctl backup"),
         ({"ETCD_CFG_CA_FILE": "ca.pem"}, "ETCD_CFG_CA_FILE matches no flag"),
         ({"ETCD_CFG_AUTO_TLS": "true", "ETCD_CONFIG_FILE": "x"}, "can't be combined"),
         ({"data": ["default.etcd", "bitnami/etcd/data"]}, "name the right directory"),

@@ -522,4 +522,4 @@ def test_access_over_http_can_be_limited() -> None:
     assert (config.cors, config.host_whitelist) == ({"http://a", "http://b"}, {"x", "y"})
     assert not config.enable_grpc_gateway
     config = config_of()
-    assert (config.cors, config.host_whitelist, config.enable_grpc_gateway) == ({"*"}, {"*"}, True)
+    assert (config.cors, config.host_whitelist, config.enable_grpc_gateway) == (set(), {"*"}, True)

@@ -618,6 +618,24 @@ async def test_by_default_pages_of_any_origin_may_read_answers(site: Site) -> No
     assert asked.headers["access-control-allow-headers"] == "accept, content-type, authorization"
 
 
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({}, 200),
+        ({"origin": "https://news.example"}, 403),
+        ({"origin": "null"}, 403),
+        ({"origin": "http://127.0.0.1:8000", "host": "127.0.0.1:2379"}, 403),
+        ({"origin": "http://rebound.example:2379", "host": "rebound.example:2379"}, 403),
+        ({"origin": "http://127.0.0.1:2379", "host": "127.0.0.1:2379"}, 200),
+    ],
+)
+async def test_by_default_no_page_is_served(headers: dict[str, str], status: int) -> None:
+    async with open_site() as site:
+        answer = await site.post("/v3/kv/put", {"key": "aw=="}, **headers)
+        assert (answer.status, "access-control-allow-origin" in answer.headers) == (status, False)
+        assert (b'"kvs"' in (await site.post("/v3/kv/range", {"key": "aw=="})).body) == (status == 200)
+
+
 async def test_with_cors_only_pages_of_these_origins_may_read_answers() -> None:
     async with open_site(access=AccessRules(cors=frozenset({"http://mine"}))) as site:
         mine = await site.post("/v3/kv/range", {}, origin="http://mine")

@@ -166,7 +166,11 @@ async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Star
     ):
         with pytest.raises(KvClientError, match="was switched to http://new:2379"):
             await call
-    assert "takes writes again" in (await kvctl(old, "alarm", "disarm")).stderr
+    await source.call(ALARM, AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=1, alarm=AlarmType.NOSPACE))
+    routine = await kvctl(old, "alarm", "disarm")
+    assert (routine.returncode, "alarm disarm --fence" in routine.stderr) == (1, True)
+    assert [alarm.memberID for alarm in (await source.maintenance.alarms()).alarms] == [7]
+    assert "takes writes again" in (await kvctl(old, "alarm", "disarm", "--fence")).stderr
     with pytest.raises(FollowError, match="was lifted"):  # as a request that was delayed
         await fence.put_up("http://new:2379")
     await source.put("key", "1")

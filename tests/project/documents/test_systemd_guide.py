@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -47,14 +46,12 @@ def test_the_guide_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reques
     def kvctl(*arguments: str):
         return call_kvctl([], f"--dial-timeout={DEADLINE_S}s", f"--command-timeout={DEADLINE_S}s", *arguments)
 
-    for line in localized(users).splitlines():  # in this process, which saves five starts
-        variables, _, command = line.removeprefix("export ").partition("kvctl ")
-        for variable in variables.split():
-            monkeypatch.setenv(*variable.split("="))
-        if command:
-            done = kvctl(*shlex.split(command))
-            assert done.code == 0, done
-    assert os.environ["KVCTL_USER"].startswith("shop:")
+    monkeypatch.setenv("PATH", f"{sys.prefix}/bin:{os.environ['PATH']}")
+    monkeypatch.setenv("KVCTL_COMMAND_TIMEOUT", f"{DEADLINE_S}s")
+    subprocess.run(["bash", "-eu", "-c", localized(users)], check=True)
+    monkeypatch.setenv("KVCTL_ENDPOINTS", localized("https://10.0.0.1:2379"))
+    monkeypatch.setenv("KVCTL_CACERT", "ca.crt")
+    monkeypatch.setenv("KVCTL_USER", f"shop:{Path('shop-password').read_text().strip()}")
     assert kvctl("get", "/shop/open").text == "/shop/open\nyes\n"
     assert "permission denied" in kvctl("put", "/other", "1").error_text
     monkeypatch.delenv("KVCTL_USER")

@@ -95,7 +95,7 @@ def one_side(directory: Path, command: Sequence[str] | None) -> Iterator[HttpSid
     directory.mkdir()
     port = free_port()
     flags = {"listen-client-http-urls": f"http://127.0.0.1:{port}"}
-    with ClusterProcesses(directory, 1, flags=flags, command=command) as cluster:
+    with ClusterProcesses(directory, 1, flags={"cors": "*", **flags}, command=command) as cluster:
         yield HttpSide(cluster, port)
 
 

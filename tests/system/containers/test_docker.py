@@ -51,7 +51,7 @@ def page(url):
 
 
 def test_docker_run_gives_a_store_whose_greeting_can_be_followed():
-    container = sh(f"docker run --detach -p 2379:2379 {ETCD_IMAGE}")
+    container = sh(f"docker run --detach -p 2379:2379 --env ALLOW_NONE_AUTHENTICATION=yes {ETCD_IMAGE}")
     try:
         greeting = wait_for(f"docker logs {container}", "Ctrl-C")
         print(greeting)

@@ -64,9 +64,10 @@ def start(tmp_path_factory):
 
 
 @pytest.mark.parametrize("target", ["etcd", "node"])
-def test_without_settings_a_store_greets_and_serves_every_address(start, target):
-    container = start(target)
-    container.wait_for("put hello world")
+def test_a_store_serves_every_address_only_if_that_is_wanted(start, target):
+    start(target).wait_for("without a password")
+    container = start(target, "", "--env ALLOW_NONE_AUTHENTICATION=yes")
+    container.wait_for(READY)
     assert container.execute(f"kvctl {PATIENT} --endpoints 127.0.0.2:2379 put a b") == "OK"
     assert container.stop() == 0
 

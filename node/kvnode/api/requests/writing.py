@@ -193,12 +193,8 @@ class Write(Ticket):
     def _wait_for(self, shortage: Shortage) -> None:
         """Wait outside the window, so that the writes which fit go on."""
         gate = self._gate
-        if (
-            shortage is Shortage.MEMORY
-            and self._intent.puts
-            and not is_permitted(gate, self._call, self._intent)
-        ):
-            # Waiting can trigger a compaction, which a caller without permission must not be able to do.
+        if self._intent.puts and not is_permitted(gate, self._call, self._intent):
+            # Waiting can trigger a compaction or an alarm, which a caller without permission must not cause.
             raise PermissionDeniedError
         self.leave()
         gate.member.memory.requests.take_for((self.flow.client,), self.size_bytes + WAITING_BYTES)

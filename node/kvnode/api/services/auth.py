@@ -30,7 +30,6 @@ from kvnode.auth.errors import (
     AuthNotEnabledError,
     CertificateOnlyError,
     ClientHashError,
-    NoPasswordUserError,
     RoleNotFoundError,
     UserNotFoundError,
 )
@@ -140,7 +139,7 @@ class AuthService:
             raise AuthNotEnabledError
         user, auth_revision = auth.user(name), auth.revision
         if user is not None and user.has_no_password:
-            raise NoPasswordUserError
+            user = None  # Another answer, or a quicker one, would reveal that the user exists.
         # Each login leaves a token on every member.  Once a user has many, bypass the password cache, so that
         # bcrypt's cost limits the rate of new tokens.
         may_share = self._member.tokens.has_room(name, self._member.memory.ceilings.table)

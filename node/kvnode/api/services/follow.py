@@ -40,7 +40,7 @@ MESSAGE_BYTES: Final = 256 << 10
 _OTHER_HISTORY: Final = FollowState.Verdict.Name(FollowState.OTHER_HISTORY)
 _RIVAL_MESSAGE: Final = (
     "another cluster has fenced the source to take over, so both would take writes.  If that cluster is gone"
-    " for good, first run `kvctl alarm disarm` at the source, or shut the source down"
+    " for good, first run `kvctl alarm disarm --fence` at the source, or shut the source down"
 )
 
 

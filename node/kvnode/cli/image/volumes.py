@@ -2,14 +2,15 @@
 
 import re
 from collections.abc import Sequence
-from os.path import exists, isdir, realpath
+from os.path import realpath
 from pathlib import Path
 from typing import NamedTuple
 
+from kvnode.cli.data_dir import holds_data
 from kvnode.cli.flags import FlagError
 from kvnode.system import read_proc
 
-__all__ = ["Volumes", "choose_data_dir", "holds_data", "read_volumes"]
+__all__ = ["Volumes", "choose_data_dir", "read_volumes"]
 
 
 class Volumes(NamedTuple):
@@ -32,11 +33,6 @@ def read_volumes() -> Volumes:
         re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), line.split(" ")[4]) for line in lines
     )
     return Volumes(Path("/"), Path.cwd(), [Path(point) for point in points if point != "/"])
-
-
-def holds_data(path: Path) -> bool:
-    """Whether a member of kvcluster or of etcd has left data there, even incomplete data."""
-    return exists(path / "identity.json") or exists(path / "founded") or isdir(path / "member/snap")
 
 
 def choose_data_dir(volumes: Volumes, defaults: Sequence[Path], others: Sequence[Path] = ()) -> Path:

@@ -83,7 +83,10 @@ class Archive:
 
     def restore(self, *flags: str, rule: str = "") -> Restored | None:
         self.trial.wipe()
-        if not (done := self.kvctl("restore", *flags, *self.trial.identity(), rule=rule)).succeeded:
+        # The checks compare revisions.  A bump in ``flags`` comes later, and counts.
+        if not (
+            done := self.kvctl("restore", "--bump-revision=0", *flags, *self.trial.identity(), rule=rule)
+        ).succeeded:
             return None
         return Restored(self.read_trial(), done, not has_history(self._stage.checkout))
 

@@ -240,6 +240,7 @@ class Standbys(dict[str, Standby]):
         self.check()
         if any(standby.is_in_charge for standby in self.values()):
             self._source.epoch += 1
-            self._stage.run(self._source.server.url, "alarm", "disarm", rule="must-go-back")
+            fence = [] if self._stage.checkout else ["--fence"]  # A release's kvctl lacks it.
+            self._stage.run(self._source.server.url, "alarm", "disarm", *fence, rule="must-go-back")
             if all(each.has_switched or each.asked_in < 0 for each in self.values()):
                 self._stage.check("must-go-back", self._source.server.takes_writes(), "writes are refused")

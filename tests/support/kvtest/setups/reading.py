@@ -153,6 +153,7 @@ def _of_kvnode(settings: dict[str, Any]) -> dict[str, Any]:
     kept = parse_auto_compaction(mode, settings["auto-compaction-retention"])
     return {name: settings[name] for name in same} | {
         "data-dir": settings["data-dir"].removesuffix(".kvnode"),
+        "cors": settings["cors"] or ["*"],  # The defaults differ on purpose.
         "quota-backend-bytes": settings["quota-backend-bytes"] or -1,
         "token": settings["initial-cluster-token"],
         "retention": (kept.window_s if isinstance(kept, PeriodicCompaction) else kept.keep_revisions)

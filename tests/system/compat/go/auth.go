@@ -463,7 +463,9 @@ func authPasswords(t *T) {
 	_, err = t.cli.UserAddWithOptions(t.ctx, "bob", "", &clientv3.UserAddOptions{NoPassword: true})
 	t.must(err)
 	_, err = t.cli.Authenticate(t.ctx, "bob", "")
-	t.refused("a user without a password", err, "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user")
+	// etcd's answer reveals that the user exists, and ours is that for an unknown name.
+	t.is("a user without a password is refused", rpctypes.Error(err) == rpctypes.ErrAuthFailed ||
+		err != nil && err.Error() == "rpc error: code = Unknown desc = auth: authentication failed, password was given for no password user")
 	_, err = t.cli.UserDelete(t.ctx, "ann")
 	t.must(err)
 	_, err = ann.Put(t.ctx, t.key("a"), "2")

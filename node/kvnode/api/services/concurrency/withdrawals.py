@@ -1,6 +1,7 @@
 """Deletes the keys of failed Lock and Campaign calls, however long the member can't write.
 
 Such a key would later hold the lock for a client that doesn't know it, and that may renew its lease forever.
+Only a key that is already the first when a retry gets through stays until its lease ends.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class Withdrawal(NamedTuple):
     lease_id: int
     create_revision: int
     mod_revision: int
-    #: Whether an earlier call created the key.  That call may hold the lock once the key is the first.
+    #: Whether another call may use the key too.  That call may hold the lock once the key is the first.
     is_shared: bool
 
     def request(self) -> TxnRequest:
@@ -76,6 +77,9 @@ class Withdrawals:
         error = await self._attempt(withdrawal)
         if error is None:
             return
+        # The client has its error by now, and may take the lock with the same key by its own recipe, which
+        # writes nothing.  So the retries spare the first key.
+        withdrawal = withdrawal._replace(is_shared=True)
         # Only the deletion of the key's last version can succeed.
         other = self._failed.get(withdrawal.key)
         if other is None or other.mod_revision < withdrawal.mod_revision:
