@@ -189,12 +189,12 @@ class Applier:
             in_steps=self._run_first_step,
         )
         self._history_commands = HistoryCommands(
-            self.history, self.store, self.auth, self.following, self.membership.cluster_id
+            self.history, self.store, self.auth, self.following, self.features, self.membership.cluster_id
         )
         self._handlers: dict[int, Callable[[bytes, bool], ApplyResult | None]] = {
             CommandKind.FOLLOW: self._follow,
             CommandKind.STAMP: lambda payload, _: self._history_commands.stamp(payload, self._batch),
-            CommandKind.END_HISTORY: lambda payload, _: self._history_commands.end(self._batch),
+            CommandKind.END_HISTORY: self._end_history,
         }
         self._handlers.update(self._keys.handlers())
         self._handlers.update(self._cluster.handlers())
@@ -435,6 +435,11 @@ class Applier:
         fault = BrokenCommandError(self._index, start, stop)
         fault.__cause__ = cause  # code compiled by mypyc loses it in "raise from"
         return fault
+
+    def _end_history(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
+        result = self._history_commands.end(payload, self._batch)
+        self.has_applied_follow |= self.following.has_filled  # Watches learn of a skip as they do of a fill.
+        return result
 
     def _follow(self, payload: bytes, wants_answer: bool) -> ApplyResult | None:
         self._has_follow_command = self.has_applied_follow = True

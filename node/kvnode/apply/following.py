@@ -105,7 +105,8 @@ class Following:
         self.state = FollowState()
         #: Whether the cluster is being filled or follows.
         self.is_on = self.is_filling = False
-        #: Whether a batch has written snapshot records, which produce no watch events.  ``State`` resets it.
+        #: Whether a batch has written snapshot records or skipped revisions, which produces no watch
+        #: events.  ``State`` resets it.
         self.has_filled = False
         self._update_write_block()
         self.end()
@@ -152,6 +153,10 @@ class Following:
     def writer_phase(self) -> FollowState.Phase.ValueType:
         """The phase, including the changes of the open batch."""
         return self._state.phase
+
+    @property
+    def writer_was_forced(self) -> bool:
+        return self._state.was_forced
 
     @property
     def writer_is_fenced(self) -> bool:

@@ -3,29 +3,43 @@
 A *stamp* is a log entry with the leader's time.  FOLLOW commands replicate another cluster, the source.
 """
 
+from typing import Final
+
 from google.protobuf.message import Message
 
 from kvnode.apply.following import Following
 from kvnode.apply.history import History, parse_stamp
+from kvnode.apply.levels import SKIPPING_LEVEL, ClusterLevel
 from kvnode.auth.store import AuthStore
 from kvnode.base.steps import Steps
+from kvnode.mvcc.revision import MAX_RAISED_REVISION, REVISION_MARGIN
 from kvnode.mvcc.store import Store
 from kvnode.pb.follow_pb2 import FollowState
 from kvnode.pb.rpc_pb2 import ResponseHeader
 from kvnode.status import KvError
 from kvnode.storage.engine import WriteBatch
 
-__all__ = ["HistoryCommands"]
+__all__ = ["SKIP_REVISIONS", "HistoryCommands"]
+
+#: The payload of END_HISTORY after which the cluster skips revisions.
+SKIP_REVISIONS: Final = b"skip"
 
 
 class HistoryCommands:
     def __init__(
-        self, history: History, store: Store, auth: AuthStore, following: Following, cluster_id: int
+        self,
+        history: History,
+        store: Store,
+        auth: AuthStore,
+        following: Following,
+        features: ClusterLevel,
+        cluster_id: int,
     ) -> None:
         self._history = history
         self._store = store
         self._auth = auth
         self._following = following
+        self._features = features
         self._cluster_id = cluster_id
 
     def record_auth_change(self, auth_revision: int, was_enabled: bool, batch: WriteBatch) -> None:
@@ -49,6 +63,8 @@ class HistoryCommands:
             if phase == FollowState.NONE and following.has_level_2:
                 # This cluster adopts the source's revisions, so drop the times recorded while it was empty.
                 history.times.forget_runs(batch)
+            if following.writer_phase == FollowState.SWITCHED and following.writer_was_forced:
+                self._skip_revisions()
         history.compacted(store.writer_compact_revision, batch)
         return result
 
@@ -70,6 +86,24 @@ class HistoryCommands:
                 history.set_term_id(stamp.term_id, batch)
         return ResponseHeader(revision=revision)
 
-    def end(self, batch: WriteBatch) -> Message:
-        self._history.end(self._store.writer_revision, batch)
-        return ResponseHeader(revision=self._store.writer_revision)
+    def end(self, payload: bytes, batch: WriteBatch) -> Message:
+        store = self._store
+        self._history.end(store.writer_revision, batch)
+        # A standby's revision is its position in the source's history.
+        is_standby = self._following.writer_phase in (FollowState.FILLING, FollowState.FOLLOWING)
+        if payload == SKIP_REVISIONS and not is_standby:
+            self._skip_revisions()
+        return ResponseHeader(revision=store.writer_revision)
+
+    def _skip_revisions(self) -> None:
+        """Go past the revisions of lost writes, and compact up to there.
+
+        Fencing tokens then keep rising, and a watch that has seen a lost write gets an error.
+        """
+        store = self._store
+        revision = store.writer_revision + REVISION_MARGIN
+        if self._features.level >= SKIPPING_LEVEL and revision <= MAX_RAISED_REVISION:
+            store.move_to(revision, 1)
+            store.commit()
+            store.compact(revision)
+            self._following.has_filled = True

@@ -29,6 +29,8 @@ __all__ = [
     "HISTORY_LEVEL",
     "LEVEL_KEY",
     "READER_LEVEL",
+    "SKIPPING_LEVEL",
+    "USUAL_LEVEL",
     "ClusterLevel",
     "LevelTooHighError",
     "LevelTooLowError",
@@ -38,8 +40,13 @@ __all__ = [
 #: The highest level that this program understands.
 #: Level 1 adds the commands FEATURE_LEVEL and FOLLOW, and readers (permanent learners).
 #: Level 2 adds the history's identity and times, fences with owners, and quotas for prefixes.
-FEATURE_LEVEL: Final = 2
+#: Level 3 skips revisions after a forced switch or a recovery.
+FEATURE_LEVEL: Final = 3
 HISTORY_LEVEL: Final = 2
+SKIPPING_LEVEL: Final = 3
+#: The level that a cluster reaches by itself.  A higher one rules out a rollback to the last release, so it
+#: waits until it is needed.
+USUAL_LEVEL: Final = 2
 #: The level of each kind of command that needs more than level 0.
 COMMAND_LEVELS: Final[dict[int, int]] = {
     CommandKind.FOLLOW: 1,

@@ -105,7 +105,7 @@ def _require_writable(state: FinalState) -> None:
     if state.is_fenced:
         raise AgentError(
             "the cluster has a fence or a CORRUPT alarm. If a standby has taken over, both would take "
-            "writes. Otherwise run `kvctl alarm disarm` first"
+            "writes. Otherwise run `kvctl alarm disarm --fence` first"
         )
     # A user may have made this cluster a standby with `kvctl migrate`, without the operator's knowledge.
     if state.is_following:

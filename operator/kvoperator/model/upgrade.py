@@ -30,6 +30,7 @@ class Release(NamedTuple):
 
 FLOOR: Final = Release("0.10.0", 2)
 """The oldest members that this operator manages, and the oldest to which it rolls back."""
+_HIGHEST_LEVEL: Final = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,8 +129,10 @@ def why_too_old(new_tag: str, feature_level: int) -> str:
     """Why the members of a cluster with this level can't go back to this version; empty if they can."""
     if is_below_floor(new_tag):
         return f"this operator needs members of {FLOOR.version} or later"
-    if feature_level > FLOOR.feature_level:
+    if feature_level > _HIGHEST_LEVEL:
         return f"the cluster has feature level {feature_level}, which this operator doesn't know"
+    if feature_level > FLOOR.feature_level and _minor_version(new_tag) == _minor_version(FLOOR.version):
+        return f"the cluster has feature level {feature_level} since a recovery or a forced switch"
     return ""
 
 

@@ -37,7 +37,7 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, wait: W
     """Take a backup now, and wait until it is stored.
 
     Without --to, it goes into the archive of spec.backup. If the cluster has none, it becomes a KVSnapshot
-    with the settings of the last one that succeeded.
+    with the settings of the last one that succeeded. With --to, the key is by default that of spec.backup.
     """
     cluster = plugin_session().choose(name)
     if place is None and cluster.spec.get("backup"):
@@ -48,6 +48,8 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, wait: W
     if cluster.spec.get("hibernated"):
         require_operator(cluster)  # always raises here, and says how to wake the cluster
     if place:
+        if encryption := at(cluster.spec, "backup", "target", "encryption"):
+            place = {"encryption": encryption, **place}
         _allow_target(cluster, place)
     spec = {"target": place} if place else _last_settings(cluster)
     metadata = {"name": snapshot_name} if snapshot_name else {"generateName": f"{cluster.name}-"}

@@ -54,8 +54,9 @@ _FAILURES: Final = frozenset(
 @click.option("--folder", metavar="NAMESPACE/CLUSTER", help="With --from: whose archive to restore.")
 @click.option(
     "--bump-revision",
-    type=click.IntRange(min=1),
-    help="Raise the revision by this much, for clients that remember one, such as kube-apiserver.",
+    type=click.IntRange(min=0),
+    help="Raise the revision by this much. 0 keeps the history, but uses revisions again."
+    "  [default: a billion or more]",
 )
 @click.option(
     "--allow-earlier-users",
@@ -96,7 +97,7 @@ def restore(
     point = point_of(moment, revision)
     users = {"allowEarlierUsers": True} if allow_earlier_users else {}
     if in_place:
-        if snapshot or place or bump_revision:
+        if snapshot or place or bump_revision is not None:
             raise click.UsageError("--in-place takes no --snapshot, --from or --bump-revision")
         cluster = session.choose(new)
         if generation:
@@ -132,10 +133,8 @@ def restore(
                 _folder_containing(source, point) or restore_spec["archive"]["folder"]
             )
     restore_spec |= identity_fields(kubectl, source, restore_spec)
-    if bump_revision:
+    if bump_revision is not None:
         restore_spec["bumpRevision"] = bump_revision
-    else:
-        note("Without --bump-revision, restart all clients that remember a revision, or they miss changes.")
     _create(
         kubectl,
         new,

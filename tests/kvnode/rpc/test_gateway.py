@@ -609,10 +609,11 @@ async def _send_many(connection: Connection, request: bytes, count: int) -> None
 # Access rules.
 
 
-async def test_by_default_pages_of_any_origin_may_read_answers(site: Site) -> None:
-    answer = await site.post("/v3/kv/range", {"key": "aw=="}, origin="http://page")
+async def test_with_a_star_pages_of_any_origin_may_read_answers() -> None:
+    async with open_site(access=AccessRules(cors=frozenset("*"))) as site:
+        answer = await site.post("/v3/kv/range", {"key": "aw=="}, origin="http://page")
+        asked = await site.post("/v3/kv/range", None, "OPTIONS", origin="http://page")
     assert answer.headers["access-control-allow-origin"] == "*"
-    asked = await site.post("/v3/kv/range", None, "OPTIONS", origin="http://page")
     assert (asked.status, asked.body) == (200, b"")
     assert asked.headers["access-control-allow-methods"] == "POST, GET, OPTIONS, PUT, DELETE"
     assert asked.headers["access-control-allow-headers"] == "accept, content-type, authorization"

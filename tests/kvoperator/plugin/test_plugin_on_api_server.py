@@ -382,7 +382,6 @@ def test_the_archive_of_a_lost_cluster_is_restored_to_a_time(apps: Namespace) ->
             "second", serves=False, reason="RestoreFailed", message="the archive ends earlier"
         ),
     )
-    assert "Without --bump-revision, restart all clients" in text
     assert "the restore has failed: the archive ends earlier" in text
     assert apps.live("second")["spec"]["bootstrap"]["restore"] == {
         "archive": {

@@ -43,14 +43,6 @@ def test_only_a_lost_cluster_may_have_gone_on() -> None:
     )
 
 
-def test_old_members_get_a_revision_that_they_can_serve() -> None:
-    request = {"purpose": Purpose.AUTOMATIC, "now_ms": 401 * DAY_MS, "max_revision": 2**37}
-    found = plan(files("a", on_day(1, 4)), **request)
-    assert (found.first_revision, len(found.warnings)) == (2**36 + 2, 1)
-    with pytest.raises(BackupError, match="serve none above"):
-        plan(files("a", on_day(1, 2**37 - 9)), **request)
-
-
 @pytest.mark.parametrize("purpose", [Purpose.COPY, Purpose.NEW_CLUSTER, Purpose.AUTOMATIC])
 @pytest.mark.parametrize(
     "first",

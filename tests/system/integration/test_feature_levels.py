@@ -25,7 +25,7 @@ NEW = (
     """
 import os
 from kvnode.apply import commands, levels
-levels.FEATURE_LEVEL = 4
+levels.FEATURE_LEVEL = levels.USUAL_LEVEL = 4
 from kvnode.cli import main
 levels.COMMAND_LEVELS[commands.CommandKind.COMPACT] = 3
 levels.COMMAND_LEVELS[commands.CommandKind.LEASE_REVOKE_MANY] = 3

@@ -18,7 +18,7 @@ from kvnode.api.port import Call, RpcError, StreamCall
 from kvnode.api.streams import Streams, parse
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.following import FENCE_STEPS, FollowRefusedError
-from kvnode.apply.levels import LevelTooLowError
+from kvnode.apply.levels import SKIPPING_LEVEL, LevelTooLowError
 from kvnode.pb.follow_pb2 import (
     FollowRequest,
     FollowResponse,
@@ -114,6 +114,9 @@ class FollowService:
             relay = member.forwarder.relay
             if request.step == FollowRequest.FORCE_SWITCH and (link := relay.link) and link.has_rival:
                 raise FollowRefusedError(_RIVAL_MESSAGE)
+            is_ready = following.state.phase == FollowState.FOLLOWING and not following.state.is_unchecked
+            if request.step == FollowRequest.FORCE_SWITCH and is_ready:
+                await member.leveling.raise_in_emergency(SKIPPING_LEVEL)
             request.synced_ms = relay.synced_ms
             request.source_revision = relay.source_revision
         elif request.data:

@@ -3,12 +3,15 @@
 It appends entries to its own log that remove the other members, and then treats the whole log as committed.
 Entries that may never have been committed thus become part of the state.  Some of them may have been
 acknowledged, and none contradicts an acknowledged write.  Writes that this member lacks are lost, so the
-cluster gets a new history ID, by which clients can detect the loss.
+cluster gets a new history ID, by which clients can detect the loss.  With ``--force-new-cluster-time``, it
+also skips the revisions that those writes may have had.  The plain flag keeps the revision, as in etcd.
 """
 
 import logging
 
 from kvnode.apply.commands import CommandKind, encode_command
+from kvnode.apply.history_commands import SKIP_REVISIONS
+from kvnode.apply.levels import SKIPPING_LEVEL, encode_level
 from kvnode.apply.membership import MemberChange, Membership, decode_member_change, encode_member_change
 from kvnode.apply.position import read_applied
 from kvnode.raft.types import (
@@ -31,11 +34,13 @@ _PAGE_BYTES = 1 << 20
 log = logging.getLogger(__name__)
 
 
-def force_single_member(opened: OpenData, member_id: int, data: DataDirectory, requested_s: int) -> None:
+def force_single_member(
+    opened: OpenData, member_id: int, data: DataDirectory, requested_s: int, max_level: int
+) -> None:
     """Make a stopped member the only one of its cluster, unless the request is outdated.
 
     ``requested_s`` is ``--force-new-cluster-time``.  The request is outdated if this member was created or
-    last recovered at or after that time.  0 turns the check off.
+    last recovered at or after that time.  0 turns the check off.  ``max_level`` is ``--max-feature-level``.
 
     Raises:
         StartError: According to its data, this member was removed.
@@ -48,12 +53,12 @@ def force_single_member(opened: OpenData, member_id: int, data: DataDirectory, r
             founded_s,
         )
         return
-    _remove_others(opened, member_id)
+    _remove_others(opened, member_id, skips_revisions=requested_s > 0 and not 0 <= max_level < SKIPPING_LEVEL)
     if requested_s:
         data.record_founded(requested_s)
 
 
-def _remove_others(opened: OpenData, member_id: int) -> None:
+def _remove_others(opened: OpenData, member_id: int, *, skips_revisions: bool) -> None:
     membership = membership_at_log_end(opened)
     own_record = membership.get(member_id)
     if own_record is None:
@@ -81,8 +86,13 @@ def _remove_others(opened: OpenData, member_id: int) -> None:
     # END_HISTORY makes the cluster take a new history ID.  There is no need to check the feature level first.
     # If the level is too low for history IDs, every version rejects the command when applying it, so replicas
     # can't diverge.
-    end_history = encode_command(CommandKind.END_HISTORY, 0, b"")
-    entries.append(Entry(hard_state.term, first + len(entries), EntryKind.NORMAL, end_history))
+    commands = [encode_command(CommandKind.END_HISTORY, 0, SKIP_REVISIONS if skips_revisions else b"")]
+    if skips_revisions:
+        commands.insert(
+            0, encode_command(CommandKind.FEATURE_LEVEL, 0, encode_level(SKIPPING_LEVEL, [member_id]))
+        )
+    for command in commands:
+        entries.append(Entry(hard_state.term, first + len(entries), EntryKind.NORMAL, command))
     raft_log.save(HardState(hard_state.term, hard_state.vote, entries[-1].index), entries)
     log.warning(
         "--force-new-cluster: this member continues as the only one, on a new timeline; remove the flag now",

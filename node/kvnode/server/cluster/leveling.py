@@ -1,6 +1,6 @@
 """Raises the cluster's feature level, which decides what commands it accepts (see ``apply.levels``).
 
-A new cluster gets the highest level before it serves.  After an upgrade, the level is raised only once all
+A new cluster gets the usual level before it serves.  After an upgrade, the level is raised only once all
 members have run for a while: a bad version may take time to show, and raising the level rules out a rollback.
 
 A member's *cap* is its ``--max-feature-level``.  A *reader* is a member that serves clients, but never votes.
@@ -13,7 +13,7 @@ from contextlib import suppress
 from math import ceil
 
 from kvnode.apply.commands import CommandKind
-from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, LevelTooLowError, encode_level
+from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, USUAL_LEVEL, LevelTooLowError, encode_level
 from kvnode.base.beat import align_to_tick
 from kvnode.config.node import NodeConfig
 from kvnode.server.core.calls import Calls
@@ -54,25 +54,34 @@ class LevelRaiser:
         if not self._is_new():
             return
         await self._consensus.confirm_linearizable()
+        if await self._connected_members_allow(USUAL_LEVEL) and self._is_new():
+            await self._propose(USUAL_LEVEL)
+
+    async def raise_in_emergency(self, level: int) -> None:
+        """Raise the level unless a connected member rules that out.  An absent one stops if it is too old."""
+        if self._state.applier.features.level < level and await self._connected_members_allow(level):
+            await self._propose(level)
+
+    async def _connected_members_allow(self, level: int) -> bool:
         levels = [self._transport.feature_level(member_id) for member_id in self._peer_ids()]
-        if any(level is not None and level < FEATURE_LEVEL for level in levels):
-            return
-        if not await self._find_cap(FEATURE_LEVEL) and self._is_new():
-            payload = encode_level(FEATURE_LEVEL, self._state.applier.membership.members)
-            await self._consensus.propose_and_wait(CommandKind.FEATURE_LEVEL, payload)
+        return all(known is None or known >= level for known in levels) and not await self._find_cap(level)
+
+    async def _propose(self, level: int) -> None:
+        payload = encode_level(level, self._state.applier.membership.members)
+        await self._consensus.propose_and_wait(CommandKind.FEATURE_LEVEL, payload)
 
     def _is_new(self) -> bool:
         applier = self._state.applier
         has_served = any(record.client_urls for record in applier.membership.members.values())
-        return applier.features.level < FEATURE_LEVEL and not has_served
+        return applier.features.level < USUAL_LEVEL and not has_served
 
     async def raise_after_delay(self) -> None:
-        """As leader, raise the level to the highest as soon as all members and the delay allow it."""
-        while self._state.applier.features.level < FEATURE_LEVEL <= self._max_level:
+        """As leader, raise the level to the usual one as soon as all members and the delay allow it."""
+        while self._state.applier.features.level < USUAL_LEVEL <= self._max_level:
             await asyncio.sleep(align_to_tick(CHECK_S))
             if self._consensus.node.is_leader:
                 with suppress(LevelTooLowError):
-                    await self.reach(FEATURE_LEVEL, waits=True)
+                    await self.reach(USUAL_LEVEL, waits=True)
 
     async def allow_in_empty_cluster(self, kind: CommandKind) -> None:
         """Raise the level for a command without the delay: a cluster without data needs no rollback.

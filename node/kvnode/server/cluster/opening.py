@@ -69,7 +69,9 @@ async def open_databases(
             is_unclaimed = record is not None and not record.client_urls and len(membership.members) == 1
             check_owner(config, identity.cluster_id, record, is_unclaimed=is_unclaimed)
             if config.force_new_cluster or forced:
-                force_single_member(opened, identity.member_id, data, config.force_new_cluster_time)
+                force_single_member(
+                    opened, identity.member_id, data, config.force_new_cluster_time, config.max_feature_level
+                )
         except BaseException:
             opened.close()
             raise

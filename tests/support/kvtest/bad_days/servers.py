@@ -119,6 +119,8 @@ class Server:
         flags = [*self.identity(member), *self._flags, *extra, f"--listen-peer-urls={member.peer_url}"]
         flags.append(f"--listen-client-urls={self._url_of(member)}")
         flags.append(f"--advertise-client-urls={member.public_url}")
+        if not self.is_etcd:  # The checks compare revisions, which a forced switch would skip at level 3.
+            flags.insert(0, "--max-feature-level=2")
         if not has_history(self.checkout):  # it has only level 1, and no flag for that
             flags = [each for each in flags if not each.startswith("--max-feature-level")]
         member.command = [program("etcd") if self.is_etcd else "kvnode", *flags]

@@ -79,6 +79,8 @@ async def staged(
             ("new", None, {"wait-for-fill": "true"}),
         ):
             (directory / name).mkdir()
+            if not command:  # The checks need the history, which a forced switch compacts at level 3.
+                own = {"max-feature-level": "2", **own}
             cluster = ClusterProcesses(
                 directory / name, settings.members, flags=own, command=command, token=name
             )
