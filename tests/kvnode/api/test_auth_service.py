@@ -160,8 +160,7 @@ async def test_a_user_without_password_can_not_log_in(member: SecuredMember) -> 
         _, text = await member.client.refused("Auth/UserChangePassword", change, await member.as_user(user))
         assert text.endswith(reason)
     assert member.member.applier.auth.revision == revision
-    code, _ = await member.client.refused("Auth/Authenticate", credentials("cn", "new"))
-    assert code == grpc.StatusCode.UNKNOWN
+    assert await member.client.refused("Auth/Authenticate", credentials("cn", "new")) == FAILED
 
 
 async def test_an_empty_new_password_lets_nobody_in(member: SecuredMember) -> None:

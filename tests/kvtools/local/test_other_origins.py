@@ -40,7 +40,7 @@ def page():
     with ThreadingHTTPServer(("127.0.0.1", 0), EmptyPage) as server, chromium() as browser:
         Thread(target=server.serve_forever, daemon=True).start()
         opened = browser.new_page()
-        opened.goto(f"http://localhost:{server.server_port}")
+        opened.goto(f"http://127.0.0.1:{server.server_port}")
         yield opened
         server.shutdown()
 
