@@ -16,7 +16,7 @@ from kvtools.ctl.commands import (
 from kvtools.ctl.options import global_options
 from kvtools.ctl.session import EXIT_BAD_FEATURE, CommandFailedError, Session, describe, say
 from kvtools.ctl.values import HEX_ID, LEASE_ID, REVISION
-from kvtools.output.stdout import flush, for_stderr
+from kvtools.output.stdout import echo, flush
 
 __all__ = ["kvctl", "main", "run", "run_tree"]
 
@@ -167,24 +167,24 @@ def _report(error: Exception) -> int:
 
     match error:
         case click.exceptions.NoArgsIsHelpError():
-            click.echo(error.format_message())
+            echo(error.format_message())
             return 0
         case click.UsageError():
             hint = f"\nTry '{error.ctx.command_path} --help'." if error.ctx else ""
-            click.echo(f"Error: {error.format_message()}{hint}", err=True)
+            echo(f"Error: {error.format_message()}{hint}", err=True)
             return _usage_exit_code(error)
         case click.ClickException():
-            click.echo(f"Error: {error.format_message()}", err=True)
+            echo(f"Error: {error.format_message()}", err=True)
             return EXIT_ERROR
         case CommandFailedError():
             if str(error):
-                click.echo(for_stderr(f"Error: {error}"), err=True)
+                echo(f"Error: {error}", err=True)
             return error.exit_code
         case UnsupportedFormatError() | UnsupportedSystemError():
-            click.echo(f"Error: {error}", err=True)
+            echo(f"Error: {error}", err=True)
             return EXIT_BAD_FEATURE
         case KvClientError():
-            click.echo(for_stderr(f"Error: {describe(error)}"), err=True)
+            echo(f"Error: {describe(error)}", err=True)
             if "Connection refused" in error.text:
                 say(
                     "Start a member there with kvnode or kvctl dev, or name another address with --endpoints."
@@ -192,7 +192,7 @@ def _report(error: Exception) -> int:
             return EXIT_ERROR
         case OSError():
             name = f"{error.filename}: " if error.filename else ""
-            click.echo(f"Error: {name}{error.strerror or error}{permission_advice(error)}", err=True)
+            echo(f"Error: {name}{error.strerror or error}{permission_advice(error)}", err=True)
             return EXIT_IO
     raise error
 

@@ -2,7 +2,6 @@
 
 import json
 import logging
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
@@ -13,6 +12,8 @@ import click
 
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import TIME
+from kvtools.output.log_lines import stderr_handler
+from kvtools.output.stdout import echo
 
 if TYPE_CHECKING:
     from kvtools.backup.archive import Archive
@@ -116,18 +117,16 @@ def with_point(command: Command) -> Command:
 
 
 def print_result(text: str, **fields: object) -> None:
-    click.echo(text if session().is_plain else json.dumps(fields))
+    echo(text if session().is_plain else json.dumps(fields))
 
 
 @contextmanager
 def logging_to_stderr(level: int = logging.WARNING) -> Iterator[None]:
     """Print the messages of `kvtools.backup` on standard error."""
     logger = logging.getLogger("kvtools")
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
     former = logger.level, logger.handlers
     logger.setLevel(level)
-    logger.handlers = [handler]
+    logger.handlers = [stderr_handler()]
     try:
         yield
     finally:

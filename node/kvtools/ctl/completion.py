@@ -8,6 +8,7 @@ from click.shell_completion import get_completion_class
 from kvtools.ctl.app import kvctl
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError
+from kvtools.output.stdout import echo
 
 __all__ = ["completion"]
 
@@ -30,4 +31,4 @@ def completion(shell: str) -> None:
         raise CommandFailedError(f"no completion for {shell}")
     # Not `source`, which would run the installed shell to check its version.
     completer = completion_class(kvctl(), {}, "kvctl", _VARIABLE)
-    click.echo(completer.source_template % completer.source_vars())
+    echo(completer.source_template % completer.source_vars())

@@ -13,6 +13,7 @@ import click
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.session import CommandFailedError, Session, session
 from kvtools.ctl.ui import ui
+from kvtools.output.stdout import echo
 
 if TYPE_CHECKING:
     from kvtools.local import LocalCluster, Member
@@ -59,12 +60,12 @@ def dev(members: int | None, data_dir: Path | None, port: int | None, listen: st
         except (RuntimeError, TimeoutError) as error:
             raise CommandFailedError(str(error)) from None
         for member in cluster:
-            click.echo(f"{member.name} is process {member.pid}, and logs to {member.log_path}", err=True)
+            echo(f"{member.name} is process {member.pid}, and logs to {member.log_path}", err=True)
         if data_dir is None:
-            click.echo("The data is deleted at the end.  Use --data-dir to keep it.", err=True)
+            echo("The data is deleted at the end.  Use --data-dir to keep it.", err=True)
         if cluster[0].port != _USUAL_PORT:
-            click.echo(f"This cluster is not on the port {_USUAL_PORT}, so kvctl needs this line:", err=True)
-        click.echo(f"export KVCTL_ENDPOINTS={','.join(cluster.endpoints)}")
+            echo(f"This cluster is not on the port {_USUAL_PORT}, so kvctl needs this line:", err=True)
+        echo(f"export KVCTL_ENDPOINTS={','.join(cluster.endpoints)}")
         # Endpoints and TLS files in the environment belong to another cluster.
         given = session()
         context = click.get_current_context()
@@ -89,7 +90,7 @@ def _reporting_ends(cluster: "LocalCluster") -> Iterator[None]:
         while running and not stopped.wait(_POLL_S):
             for member in [member for member in running if not member.is_running]:
                 running.remove(member)
-                click.echo(f"{_why_ended(member)}\n{_what_is_left(len(running), len(cluster))}", err=True)
+                echo(f"{_why_ended(member)}\n{_what_is_left(len(running), len(cluster))}", err=True)
 
     thread = threading.Thread(target=report, daemon=True)
     thread.start()

@@ -20,7 +20,7 @@ from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.ctl.values import REVISION
 from kvtools.output.printer import EndpointHash, EndpointHealth, EndpointStatus
-from kvtools.output.stdout import for_stderr
+from kvtools.output.stdout import echo
 
 __all__ = ["ask_each", "check_quorum", "chosen_endpoints", "endpoint", "follow_state", "own_address"]
 
@@ -212,6 +212,6 @@ def _report_failures(what: str, answers: Sequence[tuple[str, object]], *, with_r
     for name, failure in answers:
         if isinstance(failure, KvClientError):
             reason = failure.failures[0][1] if isinstance(failure, ConnectionFailedError) else failure.text
-            click.echo(for_stderr(f"Failed to {what} endpoint {name} ({reason})"), err=True)
+            echo(f"Failed to {what} endpoint {name} ({reason})", err=True)
     if reason:
         raise CommandFailedError(reason if with_reason else "")

@@ -26,6 +26,7 @@ from kvtools.ctl.snapshot import progress
 from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, joined
 from kvtools.keyfiles.export import begins_like_export
 from kvtools.keyfiles.reading import SortedEntries, format_of, read_entries
+from kvtools.output.stdout import echo
 
 __all__ = ["import_"]
 
@@ -200,7 +201,7 @@ class _DoublePrefixCheck:
         if not self._has_other_names and session().run(self._is_mistake):
             text += f". If you mean it, add --prefix {doubled}"
             raise CommandFailedError(f"{text}. Nothing was written", exit_code=_EXIT_INVALID_INPUT)
-        click.echo(f"Warning: {text}", err=True)
+        echo(f"Warning: {text}", err=True)
 
     async def _is_mistake(self, client: Client) -> bool:
         if await _has_any(client, self._sampled_names):
@@ -240,7 +241,7 @@ def _write(job: Job, entries: SortedEntries, question: str | None) -> None:
     try:
         job.write(was_shown=True)
     except (KvClientError, CommandFailedError, KeyboardInterrupt):
-        click.echo("Some keys may have been written. Repeat the import to write the rest.", err=True)
+        echo("Some keys may have been written. Repeat the import to write the rest.", err=True)
         raise
 
 

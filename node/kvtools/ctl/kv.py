@@ -14,6 +14,7 @@ from kvtools.ctl.session import say, session
 from kvtools.ctl.values import LEASE_ID, REVISION, TIME, TTL
 from kvtools.output.go_text import quoted
 from kvtools.output.printer import AnswerView, RangeView
+from kvtools.output.stdout import echo
 
 if TYPE_CHECKING:
     from kvclient._services.client import Client
@@ -178,7 +179,7 @@ def compaction(revision: int, physical: bool) -> None:
 
 def _warn_and_wait(key: str, range_end: str) -> None:
     """Warn and wait like etcdctl, because the user may have meant two keys and not the range between them."""
-    click.echo(
+    echo(
         f"Warning: Keys between {quoted(key)} and {quoted(range_end)} will be deleted. "
         f"Please interrupt the command within next {_WARNING_S} seconds to cancel. "
         "You can provide `--range` flag to avoid the delay.",

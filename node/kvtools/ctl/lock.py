@@ -21,7 +21,7 @@ from kvtools.ctl.descendants import Descendants
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 from kvtools.ctl.user_commands import running
 from kvtools.output.printer import RangeView
-from kvtools.output.stdout import flush
+from kvtools.output.stdout import echo, flush
 
 __all__ = ["elect", "lock"]
 
@@ -143,7 +143,7 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, los
         try:
             await _run_unless_stopped(lost, process.wait(), _LOST)
         except CommandFailedError:
-            click.echo(f"The lock is lost. Sending SIGTERM to {program[0]}.", err=True)
+            echo(f"The lock is lost. Sending SIGTERM to {program[0]}.", err=True)
             forward()
             descendants.terminate()  # A shell handles a signal only after its current step.
         code = await process.wait()

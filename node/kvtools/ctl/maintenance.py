@@ -17,6 +17,7 @@ from kvtools.ctl.unused import warn_of_options
 from kvtools.ctl.values import HEX_ID
 from kvtools.output.go_text import duration
 from kvtools.output.printer import EndpointDefrag
+from kvtools.output.stdout import echo
 
 __all__ = ["alarm", "defrag", "help_", "move_leader", "options", "version"]
 
@@ -80,9 +81,7 @@ def defrag(cluster: bool, data_dir: Path | None, wal_dir: Path | None) -> None:
     failed = [report for report in reports if report.error]
     for report in failed:
         took = duration(report.took_s)
-        click.echo(
-            f"Failed to defragment etcd member[{report.endpoint}]. took {took}. ({report.error})", err=True
-        )
+        echo(f"Failed to defragment etcd member[{report.endpoint}]. took {took}. ({report.error})", err=True)
     if failed:
         raise CommandFailedError("")
 
@@ -96,7 +95,7 @@ def _defragment_offline(data_dir: Path, wal_dir: Path | None) -> None:
     except SnapshotFileError as error:
         raise CommandFailedError(f"Failed to defragment directory[{data_dir}] ({error})") from None
     took = duration(time.monotonic() - started_s)
-    click.echo(f"Finished defragmenting directory[{data_dir}]. took {took}")
+    echo(f"Finished defragmenting directory[{data_dir}]. took {took}")
 
 
 alarm = LazyGroup("alarm", help="List alarms, or clear them.")
@@ -109,7 +108,7 @@ def alarm_list() -> None:
     async def show(client: Client) -> None:
         session().printer(for_people="table").alarms(await client.maintenance.alarms())
         if (state := await follow_state(client)).fenced_by:
-            click.echo(f"This cluster takes no writes: it was switched to {state.replaced_by}.", err=True)
+            echo(f"This cluster takes no writes: it was switched to {state.replaced_by}.", err=True)
 
     session().run(show)
 
@@ -139,9 +138,7 @@ def alarm_disarm(fence: bool) -> None:
             cleared.alarms.extend(response.alarms)
         session().printer().alarms(cleared)
         if fence and state.fenced_by:
-            click.echo(
-                f"This cluster takes writes again.  It had been switched to {state.replaced_by}.", err=True
-            )
+            echo(f"This cluster takes writes again.  It had been switched to {state.replaced_by}.", err=True)
 
     session().run(disarm)
 
@@ -153,7 +150,7 @@ def options() -> None:
     formatter = ctx.make_formatter()
     records = [param.get_help_record(ctx) for param in global_options(has_environment=True)]
     formatter.write_dl([record for record in records if record is not None])
-    click.echo(formatter.getvalue(), nl=False)
+    echo(formatter.getvalue(), nl=False)
 
 
 @click.command("help", cls=KvctlCommand)
@@ -170,11 +167,11 @@ def help_(names: tuple[str, ...]) -> None:
             found, command, _ = ctx.command.resolve_command(ctx, [name])
             if command is not None:
                 ctx = click.Context(command, parent=ctx, info_name=found)
-    click.echo(ctx.get_help())
+    echo(ctx.get_help())
 
 
 @click.command("version", cls=KvctlCommand)
 def version() -> None:
     """Print the versions of kvctl and of the API that it uses."""
     name = session().etcd_name
-    click.echo(f"{name or 'kvctl'} version: {ETCD_VERSION if name else __version__}\nAPI version: 3.6")
+    echo(f"{name or 'kvctl'} version: {ETCD_VERSION if name else __version__}\nAPI version: 3.6")

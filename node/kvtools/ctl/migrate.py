@@ -28,7 +28,8 @@ from kvtools.ctl.options import global_options
 from kvtools.ctl.session import CommandFailedError, ask_password, session, warn
 from kvtools.ctl.unused import warn_of_lone_password, warn_of_options
 from kvtools.ctl.values import DURATION
-from kvtools.output.stdout import write_line
+from kvtools.output.log_lines import stderr_handler
+from kvtools.output.stdout import echo, write_line
 
 if TYPE_CHECKING:
     from kvtools.migrate.follower import Follower
@@ -71,10 +72,8 @@ def _follow(**params: Any) -> None:
     credentials = _credentials(params["from_user"], params["from_password"])
     if credentials is not None:
         session().default_to(credentials)  # the target gets a copy of the source's users
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s"))
     logger = logging.getLogger("kvtools.migrate")
-    logger.handlers = [handler]
+    logger.handlers = [stderr_handler()]
     logger.propagate = False
     logger.setLevel(logging.INFO)
 
@@ -105,7 +104,7 @@ async def _follow_then_watch_source(follower: "Follower", source: Client) -> Non
             return
         warn(_ALARM_ONLY_WARNING)
         if duration_s := await renewal_period_s(source):
-            click.echo(f"Watching the source's leases for {duration_s:g} s.", err=True)
+            echo(f"Watching the source's leases for {duration_s:g} s.", err=True)
             if problem := await find_stragglers(source, duration_s):
                 warn(problem)
     except (FollowError, KvClientError) as error:
@@ -298,7 +297,7 @@ async def _watch_source(state: FollowState, params: dict[str, Any], duration_s: 
         problem = f"it is unknown whether clients are left at the source: {error}"
     if problem:
         raise FollowError(f"this cluster has taken over, but {problem}")
-    click.echo(f"For {duration_s:g} s, the source showed no renewal and no change of users.", err=True)
+    echo(f"For {duration_s:g} s, the source showed no renewal and no change of users.", err=True)
 
 
 async def _repeat_switch(status: FollowStatusResponse, params: dict[str, Any], *, force: bool) -> bool:

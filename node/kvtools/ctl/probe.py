@@ -17,7 +17,7 @@ from contextlib import contextmanager
 
 from kvtools.ctl.plain_grpc import PlainGrpc, fields
 from kvtools.output.go_text import duration
-from kvtools.output.stdout import flush, write_bytes
+from kvtools.output.stdout import flush, for_stderr, write_bytes, write_line
 
 __all__ = ["get", "probe"]
 
@@ -59,16 +59,17 @@ def probe(arguments: Sequence[str]) -> int | None:
         if len(endpoints) > 1 or options.get("write-out") == "json":
             return None
         failure = "is unhealthy: failed to commit proposal: context deadline exceeded"
-        print(endpoints[0], f"{failure}\nError: unhealthy cluster", file=sys.stderr, flush=True)
+        sys.stderr.write(for_stderr(f"{endpoints[0]} {failure}\nError: unhealthy cluster\n"))
         return 1
     except (OSError, ValueError, LookupError, OverflowError):
         return None
     if options.get("write-out") == "json":
         reports = (f'{{"endpoint":"{name}","health":true,"took":"{took}"}}' for name, took in times.items())
-        print(f"[{','.join(reports)}]", flush=True)
+        write_line(f"[{','.join(reports)}]")
     else:
         for name, took in times.items():
-            print(f"{name} is healthy: successfully committed proposal: took = {took}", flush=True)
+            write_line(f"{name} is healthy: successfully committed proposal: took = {took}")
+    flush()
     return 0
 
 

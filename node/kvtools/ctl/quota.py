@@ -15,7 +15,7 @@ from kvnode.pb.quota_pb2 import QuotaRule, QuotaUsage, QuotaUsageResponse
 from kvtools.ctl.commands import LazyGroup
 from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.output.go_text import size
-from kvtools.output.stdout import for_stderr, write_line
+from kvtools.output.stdout import echo, write_line
 from kvtools.output.table import TablePrinter
 
 __all__ = ["quota"]
@@ -120,7 +120,7 @@ async def _rule_for(client: Client, prefix: str) -> QuotaRule:
 
 
 def _warn(text: str) -> None:
-    click.echo(for_stderr(f"Warning: {text}"), err=True)
+    echo(f"Warning: {text}", err=True)
 
 
 def _is_json() -> bool:

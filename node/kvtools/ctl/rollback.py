@@ -23,6 +23,7 @@ from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.rollback_report import confirm, fail_on_problems, tally
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.values import TIME
+from kvtools.output.stdout import echo
 
 __all__ = ["rollback", "undelete"]
 
@@ -155,7 +156,7 @@ def _confirm(job: Job, prefix: str, past: DesiredState, *, asks: bool) -> None:
     options = f"--revision {past.revision} --keep-changes-after {job.seen_revision}"
     if past.generation:
         options += f" --generation {past.generation}"
-    click.echo(f"If this is interrupted, repeat it without --to, and with {options}", err=True)
+    echo(f"If this is interrupted, repeat it without --to, and with {options}", err=True)
 
 
 def _report(job: Job, past: DesiredState, *, is_dry_run: bool) -> None:

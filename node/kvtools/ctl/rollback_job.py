@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, aclosing, nullcontext, suppress
 from pathlib import Path
 
-import click
 from kvclient._services.client import Client
 from kvclient._services.history import NoHistoryError, UnknownTimeError
 from kvclient.errors import CompactedError, FutureRevisionError, KvClientError
@@ -33,7 +32,7 @@ from kvtools.ctl.key_progress import key_progress
 from kvtools.ctl.rollback_link import Link
 from kvtools.ctl.session import CommandFailedError, session
 from kvtools.ctl.snapshot import progress
-from kvtools.output.stdout import is_terminal
+from kvtools.output.stdout import echo, is_terminal
 
 __all__ = ["Job"]
 
@@ -94,7 +93,7 @@ class Job(ExitStack):
             problem = f"{archive.store} can't be verified as a backup of this cluster: {mismatch.text}"
             if not allows_other_history and mismatch.cause is not Cause.UNPROVEN:
                 raise CommandFailedError(f"{problem}. Check --endpoints, or add --allow-other-history")
-            click.echo(f"Warning: {problem}", err=True)
+            echo(f"Warning: {problem}", err=True)
         return past
 
     def read_history(self, point: Point) -> DesiredState:
@@ -266,7 +265,7 @@ class Job(ExitStack):
         else:
             lines = [_text_line(step, text_of(step.key)) for step in steps]
         if lines:
-            click.echo("\n".join(lines))
+            echo("\n".join(lines))
 
     def _printed_fields(self, step: Step) -> dict[str, bytes]:
         if not self._shows_values:

@@ -2,11 +2,10 @@
 
 import sys
 
-import click
-
 from kvtools.backup.rollback.plan import Outcome
 from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.session import CommandFailedError
+from kvtools.output.stdout import echo
 
 __all__ = ["confirm", "fail_on_problems", "tally"]
 
@@ -24,12 +23,12 @@ def confirm(job: Job, question: str | None) -> None:
     """Warn about the plan.  If there is a question, fail unless the answer is yes."""
     if count := job.removed_with_lease:
         text = f"this removes keys that have a lease ({count}). They may be locks that programs still hold"
-        click.echo(f"Warning: {text}", err=True)
+        echo(f"Warning: {text}", err=True)
     if question:
-        click.echo(f"{question} [y/N] ", nl=False, err=True)
+        echo(f"{question} [y/N] ", nl=False, err=True)
         answer = sys.stdin.buffer.readline()
         if not (answer and sys.stdin.isatty()):
-            click.echo(err=True)
+            echo(err=True)
         if answer.strip().lower() not in (b"y", b"yes"):
             raise CommandFailedError("nothing was written" + ("" if answer else ". In a script, add --yes"))
 

@@ -10,6 +10,7 @@ import click
 from kvclient._transport.endpoints import DEFAULT_ENDPOINT, parse_endpoint, refuse_logins
 
 from kvtools.ctl.event_loop import runner
+from kvtools.output.stdout import echo
 
 if TYPE_CHECKING:
     from kvclient._services.client import Client
@@ -254,7 +255,7 @@ class Session:
         redacted = replace(self, user=self.user and self.user.partition(":")[0])
         for name in self.__slots__:
             if name not in ("password", "_given"):
-                click.echo(f"{name}={getattr(redacted, name)}", err=True)
+                echo(f"{name}={getattr(redacted, name)}", err=True)
 
     def printer(self, *, for_people: str = "simple") -> "Printer":
         """Return the printer for ``--write-out``.
@@ -276,11 +277,11 @@ class Session:
 def say(text: str) -> None:
     """Print a hint on standard error, but only if that is a terminal."""
     if sys.stderr.isatty():
-        click.echo(text, err=True)
+        echo(text, err=True)
 
 
 def warn(text: str) -> None:
-    click.echo(f"Warning: {text}.", err=True)
+    echo(f"Warning: {text}.", err=True)
 
 
 def ask_password(prompt: str, *, exit_code: int = 1) -> str:

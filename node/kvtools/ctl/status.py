@@ -19,7 +19,7 @@ from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.load.survey import fullest_quotas
 from kvtools.load.view import quota_line
 from kvtools.output.printer import ClusterState, MemberState
-from kvtools.output.stdout import flush, is_terminal
+from kvtools.output.stdout import echo, flush, is_terminal
 from kvtools.problems import problems_by_member
 
 __all__ = ["status"]
@@ -61,7 +61,7 @@ def status() -> None:
             flush()
             for quota in await fullest_quotas(client):
                 # Scripts take each further line of the standard output for a member.
-                click.echo(quota_line(quota).text, err=True)
+                echo(quota_line(quota).text, err=True)
         if remark:
             say(remark)
         if failure:

@@ -11,6 +11,7 @@ from kvtools.ctl.session import CommandFailedError, say, session
 from kvtools.ctl.stdin import read_line, remaining_lines
 from kvtools.ctl.txn_grammar import TransactionText, parse_compare, parse_operation
 from kvtools.output.printer import TxnViews
+from kvtools.output.stdout import echo
 
 __all__ = ["txn"]
 
@@ -60,7 +61,7 @@ def txn(interactive: bool) -> None:
 def _read(*, is_prompting: bool) -> TransactionText:
     def prompt(text: str) -> None:
         if is_prompting:
-            click.echo(text)
+            echo(text)
 
     if is_prompting:
         say("End each block with an empty line. `kvctl help txn` has an example.")

@@ -8,6 +8,8 @@ from datetime import UTC, datetime, time, timedelta
 import click
 from kvnode.config.values import parse_duration_s
 
+from kvtools.output.stdout import echo
+
 __all__ = [
     "BLANKS",
     "DURATION",
@@ -73,7 +75,7 @@ class _Time(click.ParamType[int]):
             if datetime.fromisoformat(text).tzinfo:
                 return time_ms
         if not (ctx and ctx.resilient_parsing):
-            click.echo(f"{name} {text} means {_local_text(time_ms // 1000)}", err=True)
+            echo(f"{name} {text} means {_local_text(time_ms // 1000)}", err=True)
         return time_ms
 
 

@@ -22,7 +22,7 @@ from kvtools.ctl.unused import check_global_options, warn_of_options
 from kvtools.ctl.user_commands import commands_end_first, running
 from kvtools.ctl.values import TIME, split_words
 from kvtools.output.go_text import quoted
-from kvtools.output.stdout import flush, for_stderr
+from kvtools.output.stdout import echo, flush
 
 __all__ = ["run_for_events", "watch"]
 
@@ -175,7 +175,7 @@ async def _follow(watcher: Watcher, program: Sequence[str]) -> None:
         if error.response is not None:
             printer.watch(WatchBatch(error.response.header.revision, (), error.response))
             flush()
-        click.echo(
+        echo(
             f"watch was canceled ({error.text}; the oldest revision to watch from is "
             f"{error.compact_revision})",
             err=True,
@@ -184,9 +184,9 @@ async def _follow(watcher: Watcher, program: Sequence[str]) -> None:
             f"watch is canceled by the server (endpoint {error.endpoint})", exit_code=_EXIT_INTERRUPTED
         ) from None
     except WatchCanceledError as error:
-        click.echo(for_stderr(f"watch was canceled ({error.text})"), err=True)
+        echo(f"watch was canceled ({error.text})", err=True)
         if error.advice:
-            click.echo(for_stderr(error.advice), err=True)
+            echo(error.advice, err=True)
         raise CommandFailedError(
             f"watch is canceled by the server (endpoint {error.endpoint})", exit_code=_EXIT_INTERRUPTED
         ) from None
@@ -238,7 +238,7 @@ async def _interactive(client: Client) -> None:
                 continue  # after ``watch --help``
             except (ValueError, click.UsageError) as error:
                 message = error.format_message() if isinstance(error, click.UsageError) else str(error)
-                click.echo(f"Invalid command {line.strip()!r}: {message}", err=True)
+                echo(f"Invalid command {line.strip()!r}: {message}", err=True)
                 continue
             for spec in specs:
                 watcher = _watcher(client, spec)

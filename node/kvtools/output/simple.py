@@ -1,6 +1,5 @@
 """Prints exactly the same lines as etcdctl's simple format, because scripts parse them."""
 
-import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -24,7 +23,7 @@ from kvtools.output.printer import (
     SnapshotFileStatus,
     TxnViews,
 )
-from kvtools.output.stdout import flush, for_stderr, write_bytes, write_line
+from kvtools.output.stdout import echo, flush, write_bytes, write_line
 
 if TYPE_CHECKING:
     from kvtools.output.printer import AnyResponse
@@ -144,7 +143,7 @@ class SimplePrinter(Printer):
             else:
                 flush()
                 text = f"{report.endpoint} is unhealthy: failed to commit proposal: {report.error}"
-                print(for_stderr(text), file=sys.stderr)
+                echo(text, err=True)
 
     def endpoint_hashes(self, reports: Sequence[EndpointHash]) -> None:
         for report in reports:

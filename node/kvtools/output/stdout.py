@@ -7,10 +7,17 @@ escaped on a terminal.  Pipes and files get the exact bytes.
 import re
 import sys
 
-__all__ = ["flush", "for_stderr", "is_terminal", "visible", "write_bytes", "write_line", "write_raw"]
+__all__ = ["echo", "flush", "for_stderr", "is_terminal", "visible", "write_bytes", "write_line", "write_raw"]
 
 # Control characters except for tabs and line breaks, and bytes that aren't UTF-8.
 _UNSAFE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x80-\x9f\udc80-\udcff]|\r(?!\n)")
+
+
+def echo(text: str = "", *, err: bool = False, nl: bool = True) -> None:
+    """Like ``click.echo``, which a command must not use, because any message may quote stored text."""
+    import click  # The probes start without it.
+
+    click.echo(visible(text) if (sys.stderr if err else sys.stdout).isatty() else text, err=err, nl=nl)
 
 
 def write_line(text: str) -> None:

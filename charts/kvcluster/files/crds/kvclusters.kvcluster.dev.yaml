@@ -1741,7 +1741,8 @@ spec:
                           maximum: 1000000000000000
                           description: >-
                             Raises the revision by this much, and marks it as compacted, so that clients which remember a
-                            revision read everything again. Kubernetes' API server needs this. The default is 0.
+                            revision read everything again. The default is a billion or more. 0 keeps the history, but uses
+                            revisions again.
                         serviceAccountName:
                           type: string
                           minLength: 1
