@@ -4,6 +4,7 @@ import json
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -54,12 +55,19 @@ def store_options(command: Command) -> Command:
         "--store-endpoint", metavar="URL", help="Address of the store, if it isn't the cloud's own."
     )
     region = click.option("--store-region", metavar="REGION", help="Region of the bucket.")
-    return key(endpoint(region(command)))
+    unencrypted = click.option(
+        "--allow-unencrypted", is_flag=True, help="With a key, also read files from before the encryption."
+    )
+    return key(unencrypted(endpoint(region(command))))
 
 
 @contextmanager
 def opened_archive(
-    url: str, encryption_key: str | None, store_endpoint: str | None, store_region: str | None
+    url: str,
+    encryption_key: str | None,
+    allow_unencrypted: bool,
+    store_endpoint: str | None,
+    store_region: str | None,
 ) -> Iterator["Archive"]:
     """Open an archive, and report its warnings and errors."""
     from kvtools.backup.archive import Archive
@@ -69,6 +77,7 @@ def opened_archive(
     try:
         with logging_to_stderr():
             key = None if encryption_key is None else Key.load(encryption_key)
+            key = key and replace(key, allows_unencrypted=allow_unencrypted)
             yield Archive(open_store(url, StoreOptions(endpoint=store_endpoint, region=store_region)), key)
     except (BackupError, StoreError) as error:
         raise CommandFailedError(str(error)) from None
@@ -83,12 +92,13 @@ def with_archive(command: Command) -> Command:
     def opening(
         url: str,
         encryption_key: str | None,
+        allow_unencrypted: bool,
         store_endpoint: str | None,
         store_region: str | None,
         **rest: Any,
     ) -> None:
         session().require_format("backup", ("simple", "json"))
-        with opened_archive(url, encryption_key, store_endpoint, store_region) as archive:
+        with opened_archive(url, encryption_key, allow_unencrypted, store_endpoint, store_region) as archive:
             command(archive, **rest)
 
     return opening

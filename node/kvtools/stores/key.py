@@ -19,6 +19,8 @@ class Key:
     text: str = field(repr=False)
     identities: "tuple[Identity, ...]" = field(repr=False, compare=False)
     recipients: "tuple[Recipient, ...]" = field(repr=False, compare=False)
+    #: Whether files without encryption are read too, as in an archive that got its key later.
+    allows_unencrypted: bool = False
 
     @classmethod
     def parse(cls, text: str, name: str = "the key") -> Self:

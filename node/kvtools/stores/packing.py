@@ -41,9 +41,11 @@ def unpack(pieces: Iterable[bytes], key: Key | None = None, *, name: str = "the 
     start, pieces = _peek(pieces)
     if start.startswith(_AGE):
         start, pieces = _peek(_decrypted(pieces, key, name))
-    elif key is not None:
+    elif key is not None and not key.allows_unencrypted:
         # Whoever can write to the store could otherwise plant data without knowing the key.
-        raise WrongKeyError(f"{name} is not encrypted; if you trust it, read it without a key")
+        raise WrongKeyError(
+            f"{name} is not encrypted; if you trust it, leave the key out, or use kvctl's --allow-unencrypted"
+        )
     yield from _decompressed(pieces, name) if start.startswith(_ZSTD) else pieces
 
 

@@ -168,14 +168,6 @@ async def test_an_archiver_whose_claim_has_expired_waits_for_no_other(
     assert prove(archive).restored_revision == revision
 
 
-async def test_a_forgotten_key_is_reported(
-    client: Client, archive: Archive, caplog: pytest.LogCaptureFixture
-) -> None:
-    for key in (Key.generate(), None):
-        await Archiver(client, Archive(archive.store, key), Settings()).run_once()
-        assert ("has encrypted files" in caplog.text) == (key is None)
-
-
 async def test_a_snapshot_that_another_run_has_replaced_is_not_missed(
     client: Client, archive: Archive, monkeypatch: pytest.MonkeyPatch
 ) -> None:

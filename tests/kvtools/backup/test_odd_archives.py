@@ -55,7 +55,7 @@ def test_a_key_reads_no_unencrypted_backup_but_an_archive_may_begin_to_use_one(b
     assert backup("run").code == 0
     refused = backup("restore", key, file)
     assert (refused.code, "is not encrypted" in refused.error_text) == (1, True)
-    assert backup("restore", file).code == 0
+    assert backup("restore", file).code == backup("restore", key, "--allow-unencrypted", file).code == 0
     assert [backup(*command, key).code for command in (["run"], ["verify"], ["restore", file])] == [0, 0, 0]
 
 
