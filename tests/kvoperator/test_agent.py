@@ -216,11 +216,11 @@ def test_only_the_second_of_two_agents_with_one_target_finishes(tmp_path: Path) 
     assert sorted(file.name for file in tmp_path.iterdir()) == ["s", "s.sha256"]
 
 
-def test_other_users_can_read_a_snapshot_unless_the_umask_forbids_it(tmp_path: Path) -> None:
+def test_the_volumes_group_can_read_a_snapshot(tmp_path: Path) -> None:
     """A restored cluster may run with a different user ID than the original cluster."""
+    tmp_path.chmod(0o2775)  # as the kubelet does for the pod's fsGroup
     on_volume(tmp_path / "s").write([])
-    expected = tmp_path / "expected"
-    expected.touch()
+    (expected := tmp_path / "expected").touch(0o660)
     assert (tmp_path / "s").stat().st_mode == expected.stat().st_mode
 
 

@@ -64,6 +64,9 @@ def member(start: Start, tmp_path: Path) -> MemberProcess:
     return start(MemberProcess("source", tmp_path))
 
 
+KEEP = "--bump-revision=0"
+
+
 @pytest.fixture
 def restore(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Restore:
     """Run the init container's command. Return a member for its directory, and the termination message."""
@@ -193,8 +196,9 @@ async def test_every_point_of_the_reported_window_can_be_restored(
     assert "key" in restore(*source)[1]["error"]
     monkeypatch.setenv(BACKUP_KEY, key.text)
     for revision, time_ms in ((1, blue.earliest_ms), (2, red.latest_ms), (3, blue.latest_ms)):
-        assert restore(*source, f"--time={time_text(time_ms)}")[1]["revision"] == revision
-    assert restore(*source, "--revision=2")[1]["revision"] == 2
+        assert restore(*source, f"--time={time_text(time_ms)}", KEEP)[1]["revision"] == revision
+    assert restore(*source, "--revision=2", KEEP)[1]["revision"] == 2
+    assert restore(*source, "--revision=2")[1]["revision"] == 2 * 10**9
     assert "nearest point that can be restored is revision 3" in restore(*source, "--revision=9")[1]["error"]
     assert "Set archive.folder" in restore(f"file://{tmp_path}/apps", "--archive")[1]["error"]
 
@@ -211,7 +215,7 @@ async def test_every_point_of_the_reported_window_can_be_restored(
         pass
     error = restore(*source)[1]["error"]
     assert all(text in error for text in ("Add one to archive.folder", "c0ffee", result["clusterID"]))
-    assert restore(*source, f"--time={time_text(red.latest_ms)}")[1]["revision"] == 2
+    assert restore(*source, f"--time={time_text(red.latest_ms)}", KEEP)[1]["revision"] == 2
 
 
 async def test_a_flipped_bit_shows_in_kubectl_get_after_the_next_proof(
@@ -273,7 +277,9 @@ async def test_a_cluster_that_lost_archived_writes_goes_on_in_a_new_generation(
     assert "Add one to archive.folder: generation-2" in restore(f"file://{target}", "--archive")[1]["error"]
     assert restore(f"file://{target}", "--archive", "--revision=2")[1]["generation"] == 1
     for generation, revision in ((1, 2), (2, 1)):
-        assert restore(f"file://{target}/generation-{generation}", "--archive")[1]["revision"] == revision
+        assert (
+            restore(f"file://{target}/generation-{generation}", "--archive", KEEP)[1]["revision"] == revision
+        )
 
     # An archive of 0.2.0 goes on in a folder beside the first.
     (target / "generation-2").rename(f"{target}-2")
@@ -295,7 +301,7 @@ async def test_a_cluster_begins_with_a_snapshot_of_etcd(
         store = (f"--s3-endpoint={bucket.url}", "--s3-addressing-style=path")
         assert "can't restore" in restore("s3://backups/cut", *store)[1]["error"]
         assert "was expected" in restore("s3://backups/whole", *store, f"--sha256={'0' * 64}")[1]["error"]
-        assert restore("s3://backups/whole", *store)[1]["revision"] == 2
+        assert restore("s3://backups/whole", *store)[1]["revision"] == 2 + 10**9
     async with connect(start(restore(f"file://{file}", "--bump-revision=1000")[0])) as client:
         found = await client.range("colour")
     assert (found.kvs[0].value, found.header.revision) == (b"green", 1002)

@@ -76,7 +76,7 @@ async def test_a_new_follower_catches_up_even_if_the_source_has_compacted(
 async def test_the_follower_gives_up_if_the_source_was_restored(
     start: Start, connect: Connect, tmp_path: Path, later_writes: int
 ) -> None:
-    old, new = start("etcd"), start()
+    old, new = start("etcd"), start(max_feature_level="2")  # Its forced switch keeps the history.
     source, target = connect(old), connect(new)
     await source.put("key", "saved")
     old.stop()

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.outside
 
 
 async def test_only_a_watch_that_was_ahead_of_the_standby_ends(start, connect, tmp_path: Path, monkeypatch):
-    source, standby = connect(start()), connect(start())
+    source, standby = connect(start()), connect(start(max_feature_level="2"))  # It skips no revisions.
     monkeypatch.setenv("KVCLUSTER_CREDENTIALS", str(tmp_path))
     (tmp_path / "endpoints").write_text(source.endpoints[0])
     connecting = ConnectionOptions(dial_timeout_s=DEADLINE_S)

@@ -8,9 +8,9 @@ from threading import Thread
 import pytest
 from kvclient.sync import Client
 from kvtest.console import CHROMIUM, NO_CHROMIUM, chromium
-from kvtest.ports import free_ports
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S
+from kvtools.local.ports import free_port, release_port
 
 pytestmark = [pytest.mark.skipif(not CHROMIUM, reason=NO_CHROMIUM), pytest.mark.slow]
 
@@ -52,16 +52,8 @@ def what_the_page_can_do(page, url):
 
 
 def test_a_page_gets_nothing_from_kvctl_dev(page):
-    port, console = free_ports(2)
-    dev = [
-        sys.executable,
-        "-m",
-        "kvtools",
-        "dev",
-        "--no-open",
-        f"--port={port}",
-        f"--listen=127.0.0.1:{console}",
-    ]
+    release_port(port := free_port())
+    dev = [sys.executable, "-m", "kvtools", "dev", "--no-open", f"--port={port}"]
     with subprocess.Popen(dev, stdout=subprocess.PIPE, text=True) as process:
         try:
             url = process.stdout.readline().strip().removeprefix("export KVCTL_ENDPOINTS=")
