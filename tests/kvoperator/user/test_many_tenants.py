@@ -218,8 +218,11 @@ async def test_a_watch_that_cant_begin_again_hides_no_withdrawal_or_new_password
     teams.withdraw("a")
     teams.change_password("b")
     await teams.run()
-    assert ("a/web" in teams.world.accounts.roles, teams.world.accounts.passwords["b/web"]) == (False, "new")
+    assert "a/web" not in teams.world.accounts.roles
+    assert teams.world.accounts.accepts("b/web+next", "new")
     teams.patch(teams.kube, "list_all", list_all)
+    await teams.run(15)  # the old password's grace period
+    assert teams.world.accounts.accepts("b/web", "new")
     await teams.run()
     assert (await teams.run())["pass b"] == 0
 
@@ -274,7 +277,8 @@ async def test_a_refused_secret_changes_nothing_and_keeps_no_cluster_closed(team
     assert (pods_that_admit_users(teams.world), teams.reason("b")) == ({"demo-0": True}, "AllGood")
     teams.refused.clear()
     await teams.run(1)
-    assert teams.reason("full") == teams.reason("a") == "AllGood"
+    # Without its Secret, "a" has got a new password.
+    assert (teams.reason("full"), teams.reason("a")) == ("AllGood", "RotatingPassword")
 
 
 async def test_a_user_that_full_members_refuse_is_not_made_again_and_again(teams):

@@ -155,7 +155,7 @@ def test_optional_objects_are_created_only_on_request(kind, setting):
 
 @pytest.mark.parametrize(("mode", "passed"), [("Auto", "Enforce"), ("Enforce", "Enforce"), ("Warn", "Warn")])
 def test_only_warn_turns_consent_off(mode, passed):
-    (deployment,) = of_kind(render(f"consent.mode={mode}"), "Deployment")
+    (deployment,) = of_kind(render(f'consent.mode="{mode}"'), "Deployment")
     (container,) = deployment["spec"]["template"]["spec"]["containers"]
     assert {"name": "KVOPERATOR_CONSENT", "value": passed} in container["env"]
 
