@@ -156,7 +156,7 @@ def test_views_and_exports_have_receipts_only_if_asked_for(kv, kvctl, space):
     kv.update(space, plus_one)
     for prefix in "k", "kvclient-receipts/":
         with kv.view(prefix) as view:
-            shown = str(list(view.state.values())), str(kvctl("export", prefix).stdout)
+            shown = str(list(view.state.values())), str(kvctl("export", prefix, "--include-leased").stdout)
         assert ["kvclient-receipts/" in text for text in shown] == [prefix != "k"] * 2
 
 
@@ -170,7 +170,9 @@ def test_a_user_does_not_see_the_receipts_in_its_prefix(secured, tenant, caplog)
     assert len(user.get_prefix("/shop/~kvclient-receipts/")) == 1
     assert user.get_prefix("/shop/") == user.get_prefix("/shop/", limit=2) == records
     assert user.get_range("/shop/", "/shop/ü", reverse=True, limit=1) == records[:1]
-    exported = json.loads(call_kvctl(secured.endpoints, "--user=u:x", "export", "/shop/").stdout)
+    exported = json.loads(
+        call_kvctl(secured.endpoints, "--user=u:x", "export", "/shop/", "--include-leased").stdout
+    )
     assert user.get_keys("/shop/") == list(exported) == keys
     assert (user.count_prefix("/shop/"), user.delete_prefix("/shop/"), caplog.text) == (2, 2, "")
 

@@ -161,9 +161,9 @@ class Shaper:
         shaped = ModelInput([])
         for index, name in enumerate(names):
             if len(schemas) > 1 and name != str(index):
-                return ModelInput(
-                    folder, problems={f"{place.path}{index}": "this item is missing"}, misfits=1
-                )
+                shaped.problems[f"{place.path}{index}"] = "this item is missing"
+                shaped.misfits += 1
+                break
             item = self._shape(schemas[min(index, len(schemas) - 1)], place.inner(name, folder))
             shaped.value.append(shaped._include(item))
         return shaped
@@ -195,10 +195,9 @@ class Shaper:
         unread = [name for name in folder if name not in read]
         extra = body.get("extra_behavior") or config.get("extra_fields_behavior", "ignore")
         if extra == "allow":
-            extras = (getattr(default, "model_extra", None) or {}).items()
-            shaped.value = {
-                key: copied(value) for key, value in extras if not _found(environment, [key])
-            } | shaped.value
+            for key, value in (getattr(default, "model_extra", None) or {}).items():
+                if not _found(environment, [key]):
+                    shaped.value.setdefault(key, copied(value))
         elif extra == "forbid":
             shaped.misfits += len(unread)
         elif not any(wrapper["type"] in _EARLY_VALIDATORS for wrapper in wrappers):
@@ -207,11 +206,8 @@ class Shaper:
 
     def _filled(self, fields: dict[str, "_Field"], place: _Place, folder: Folder) -> ModelInput:
         """Give each field its key, or else the default's value, unless the environment has one."""
-        shaped, default, arguments = (
-            ModelInput(dict(folder)),
-            place.default,
-            self._arguments(place.default, fields),
-        )
+        shaped, default = ModelInput(dict(folder)), place.default
+        arguments = self._arguments(default, fields)
         for name, each in fields.items():
             names = [path[0] for path in each.paths]
             outer = _found(place.environment, names)
@@ -290,10 +286,10 @@ class _Field(NamedTuple):
     def input_from(self, default: Any) -> Any:
         if self.layers[-1]["type"] != "json" or isinstance(default, Mapping):
             return copied(self.value_in(default))
-        dumped = (
-            default.model_dump(include={self.name}, round_trip=True) if hasattr(default, "model_dump") else {}
-        )
-        return next(iter(dumped.values()), None) or json.dumps(self.value_in(default))
+        if hasattr(default, "model_dump"):
+            for text in default.model_dump(include={self.name}, round_trip=True).values():
+                return text
+        return json.dumps(self.value_in(default))
 
     def put(self, folder: Folder, value: object) -> None:
         *parents, last = self.paths[0]
