@@ -46,9 +46,14 @@ def _entries(*roots: object) -> Counter[str]:
             # A copy of a Kubernetes object counts once. Its bytes are measured in the API server.
             if not (isinstance(obj, dict) and "metadata" in obj):
                 waiting += [(one, holder) for one in gc.get_referents(obj)]
-        elif type(obj).__module__.startswith("kvoperator") and not _is_value(obj):
+        elif _is_of_operator(obj) and not _is_value(obj):
             waiting += [(one, type(obj).__name__) for one in gc.get_referents(obj)]
     return found
+
+
+def _is_of_operator(obj: object) -> bool:
+    """The simulation subclasses some of the operator's classes."""
+    return any(kind.__module__.startswith("kvoperator") for kind in type(obj).__mro__)
 
 
 def _is_value(obj: object) -> bool:
