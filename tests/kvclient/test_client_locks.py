@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from kvclient import prefix
-from kvclient._recipes.election import Election, NoLeaderError, NotElectedError
-from kvclient._recipes.lock import LockHeldError, LockLostError, Mutex
+from kvclient._recipes.election import Election
+from kvclient._recipes.lock import Mutex
 from kvclient._recipes.session import Session
 from kvclient.aio import Client
-from kvclient.errors import LeaseNotFoundError
+from kvclient.errors import LeaseNotFoundError, LockHeldError, LockLostError, NoLeaderError, NotElectedError
 from kvnode.pb import rpc_pb2
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, until

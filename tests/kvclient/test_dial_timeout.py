@@ -5,7 +5,8 @@ import socket
 import grpc
 import pytest
 from kvclient import ConnectionFailedError
-from kvclient._transport.connection import Connection, ConnectionOptions
+from kvclient._transport.channel import Connection
+from kvclient._transport.connection import ConnectionOptions
 from kvclient._transport.endpoints import parse_endpoint
 
 

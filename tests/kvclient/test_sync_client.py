@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvclient import Change, Client, ClientClosedError, ConnectionFailedError
-from kvclient._recipes.election import NoLeaderError
+from kvclient.errors import NoLeaderError
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, wait_until
 

@@ -15,7 +15,7 @@ from kvclient._recipes.tenure import OnLost, Tenure
 from kvclient.errors import KvClientError, LockHeldError, LockLostError, LockTimeoutError
 from kvclient.keys import as_bytes, as_text
 
-__all__ = ["LockHeldError", "LockLostError", "LockTimeoutError", "Mutex"]
+__all__ = ["Mutex"]
 
 
 def _holder_name() -> bytes:

@@ -10,13 +10,13 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvclient._base.real_time import monotonic
-from kvclient._base.receipt_keys import NESTED_RECEIPTS, RECEIPTS
+from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.single_flight import SingleFlight
 from kvclient._services.client import Client
 from kvclient.errors import LeaseNotFoundError, PermissionDeniedError
 from kvclient.keys import prefix as prefix_range
 
-__all__ = ["RECEIPTS", "Receipt", "Receipts"]
+__all__ = ["Receipt", "Receipts"]
 
 # The TTL of the receipts' lease, which is never renewed.  New updates use the lease only for the first half
 # of its TTL, so that a receipt outlasts an outage.

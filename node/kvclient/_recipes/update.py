@@ -21,7 +21,8 @@ from kvnode.status import StatusCode
 from kvclient._base.arguments import check_seconds, check_ttl, check_type
 from kvclient._base.mistakes import warn_of_denied_receipts
 from kvclient._base.real_time import monotonic
-from kvclient._recipes.receipts import RECEIPTS, Receipt, Receipts
+from kvclient._base.receipt_keys import RECEIPTS
+from kvclient._recipes.receipts import Receipt, Receipts
 from kvclient._recipes.turns import Queues, Turn
 from kvclient._services.client import Client
 from kvclient._transport.retry import is_temporary

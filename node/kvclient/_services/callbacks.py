@@ -5,7 +5,7 @@ import inspect
 import logging
 from collections.abc import Callable
 
-from kvclient._transport.connection import is_cancelled
+from kvclient._transport.channel import is_cancelled
 
 __all__ = ["check_callback", "notify", "notify_async"]
 

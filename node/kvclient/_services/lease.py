@@ -14,7 +14,7 @@ from kvnode.status import StatusCode
 from kvclient import methods
 from kvclient._base import real_time as time
 from kvclient._base.arguments import check_lease_id, whole_seconds
-from kvclient._base.tasks import in_background, isolated, stop_renewing
+from kvclient._base.tasks import in_background, isolated
 from kvclient._transport.connection import Connections, error_from_rpc
 from kvclient._transport.retry import Repeater
 from kvclient.errors import (
@@ -27,7 +27,7 @@ from kvclient.errors import (
 )
 from kvclient.tokens import token_metadata
 
-__all__ = ["HasLease", "LeaseCalls", "LeaseKeeper", "in_background", "stop_renewing"]
+__all__ = ["HasLease", "LeaseCalls", "LeaseKeeper"]
 
 logger = logging.getLogger(__name__)
 

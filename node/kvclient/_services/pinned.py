@@ -11,7 +11,8 @@ from grpc import ChannelConnectivity, aio
 from kvnode.status import StatusCode
 
 from kvclient._services.client import Client
-from kvclient._transport.connection import Connection, Connections
+from kvclient._transport.channel import Connection
+from kvclient._transport.connection import Connections
 from kvclient._transport.options import Traffic
 from kvclient.errors import KvClientError
 

@@ -22,7 +22,8 @@ from kvnode.status import StatusCode
 from kvclient._base.tasks import in_background, isolated
 from kvclient._services.history import HistoryCalls, When
 from kvclient._services.takeover import Origin
-from kvclient._transport.connection import Connections, error_from_rpc, is_cancelled
+from kvclient._transport.channel import is_cancelled
+from kvclient._transport.connection import Connections, error_from_rpc
 from kvclient._transport.namespace import absolute, relative
 from kvclient.errors import (
     ClientClosedError,

@@ -27,7 +27,7 @@ from kvclient.methods import STATUS, Method, Req, Resp
 from kvclient.tls import TlsConfig, channel_security, reads_certificate_first
 from kvclient.tokens import token_metadata
 
-__all__ = ["Connection", "ConnectionOptions", "call_once", "is_cancelled"]
+__all__ = ["Connection", "call_once", "is_cancelled"]
 
 # An endpoint that has not answered within the dial timeout gets this long to accept a TCP connection.  A call
 # whose time runs out while it connects ends up to this much late.

@@ -29,7 +29,7 @@ from kvnode.status import StatusCode
 from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.tasks import Releases
 from kvclient._transport.bulk import BulkConnection
-from kvclient._transport.channel import Connection, call_once, is_cancelled
+from kvclient._transport.channel import Connection, call_once
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
@@ -48,14 +48,7 @@ from kvclient.methods import AUTHENTICATE, HISTORY_STATUS, Method
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials, Tokens
 
-__all__ = [
-    "LARGE_REQUEST_BYTES",
-    "Connection",
-    "ConnectionOptions",
-    "Connections",
-    "error_from_rpc",
-    "is_cancelled",
-]
+__all__ = ["LARGE_REQUEST_BYTES", "ConnectionOptions", "Connections", "error_from_rpc"]
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from kvclient._base.mistakes import warn_of_unused_job
 from kvclient._base.tasks import Releases, in_background
 from kvclient._recipes.tenure import Tenure
-from kvclient._transport.connection import is_cancelled
+from kvclient._transport.channel import is_cancelled
 from kvclient.errors import ClientClosedError, KvClientError
 
 __all__ = ["LeaderJob"]

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-from kvclient._transport.refusals import certificate_user
 from kvclient.errors import KvClientError, PermissionDeniedError
 from kvclient.keys import KeyRange, everything, prefix_end
 from kvnode.pb import auth_pb2
@@ -10,7 +9,7 @@ from kvnode.pb import auth_pb2
 from kvtools.console.messages import Answers, Json, to_wire
 from kvtools.console.store import NO_END, Store, merged, overlap
 
-__all__ = ["access", "certificate_user", "learn_permissions"]
+__all__ = ["access", "learn_permissions"]
 
 
 async def _is_enabled(store: Store) -> bool:
