@@ -28,7 +28,6 @@ _DOWNGRADES: Final[dict[str, rpc_pb2.DowngradeRequest.DowngradeAction.ValueType]
 }
 
 _FORMATS: Final = {name: ("kvcluster-snapshot-format", name) for name in ("kvcluster", "etcd")}
-_OWN_MAGIC: Final = b"kvsnap"
 _DIGEST_BYTES: Final = 32
 
 # A snapshot may take any time in total, but fails if no data arrives for this long.
@@ -180,13 +179,6 @@ class MaintenanceCalls:
                 # The last message is the checksum.  Only its position tells it from data, so read one message
                 # ahead.
                 message = await _next_blob(call, source, stall_timeout_s)
-                if file_format == "etcd" and message is not None and message.blob.startswith(_OWN_MAGIC):
-                    raise KvClientError(
-                        "this member is too old to write etcd's format; save a snapshot in kvcluster's"
-                        " format, and use `kvctl snapshot convert`",
-                        code=StatusCode.UNIMPLEMENTED,
-                        endpoint=source,
-                    )
                 while message is not None:
                     next_message = await _next_blob(call, source, stall_timeout_s)
                     if next_message is None:
