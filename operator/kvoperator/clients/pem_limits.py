@@ -17,6 +17,7 @@ __all__ = ["excess_in_certificates", "is_usable_key"]
 
 _MAX_CERTIFICATES: Final = 500
 """A system's whole bundle has about 150."""
+_MAX_CERTIFICATE_BYTES: Final = 64 << 10
 _MAX_NAMESAKES: Final = 32
 """Finding a certificate's issuer costs one signature check for each CA of that name."""
 _MAX_RSA_BITS: Final = 16384
@@ -30,6 +31,8 @@ def excess_in_certificates(content: bytes) -> str:
     certificates = certificates_in(content)
     if len(certificates) > _MAX_CERTIFICATES:
         return f"at most {_MAX_CERTIFICATES} certificates"
+    if max(map(len, certificates), default=0) > _MAX_CERTIFICATE_BYTES:
+        return f"no certificate above {_MAX_CERTIFICATE_BYTES >> 10} KiB"
     subjects = Counter[x509.Name]()
     for data in certificates:
         # Nobody checks a signature with what can't be read. Some public roots cause deprecation warnings.

@@ -84,6 +84,7 @@ class Advice(TypedDict, total=False):
     """`status.advice`. The CRD describes the fields."""
 
     remedies: list[dict[str, str]]
+    otherRemedies: list[dict[str, str]]
     recoverFrom: str
     appliedEntries: dict[str, int]
     adoptVolumes: str

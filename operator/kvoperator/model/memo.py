@@ -4,35 +4,49 @@ from collections.abc import Callable, Hashable
 from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from functools import wraps
-from operator import itemgetter
+from hashlib import sha256
 from typing import Any, Final, TypeVar, cast
 
 from cachetools import LRUCache
 from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
 
 __all__ = ["memoized"]
 
-_MAX_BYTES: Final = 2 << 20
-"""Of each function's arguments: about 2,000 ordinary certificates."""
-_ENTRY_BYTES: Final = 256
+_MAX_BYTES: Final = 8 << 20
+"""For each function: thousands of ordinary results, or 40 bundles with all of a system's CAs."""
+_ENTRY_BYTES: Final = 2048
+_MAX_PLAIN_KEY: Final = 256
 
 _F = TypeVar("_F", bound=Callable[..., object])
 
 
 def memoized(function: _F) -> _F:
-    """Like `functools.lru_cache`, but it limits the arguments' bytes instead of their number."""
-    results = LRUCache[Hashable, tuple[object, int]](_MAX_BYTES, getsizeof=itemgetter(1))
+    """Like `functools.lru_cache`, but it keeps only digests of the arguments, and counts bytes."""
+    results = LRUCache[Hashable, object](_MAX_BYTES, getsizeof=lambda kept: _ENTRY_BYTES + _bytes_in(kept))
 
     @wraps(function)
     def remembering(*arguments: Hashable) -> object:
+        key = _key_of(arguments)
         with suppress(KeyError):
-            return results[arguments][0]
+            return results[key]
         result = function(*arguments)
-        if (size := _ENTRY_BYTES + _bytes_in(arguments)) <= _MAX_BYTES:
-            results[arguments] = result, size
+        with suppress(ValueError):  # it is larger than the whole cache
+            results[key] = result
         return result
 
     return cast(_F, remembering)
+
+
+def _key_of(value: Any) -> Hashable:
+    if isinstance(value, str):
+        return value if len(value) <= _MAX_PLAIN_KEY else _key_of(value.encode(errors="surrogatepass"))
+    if isinstance(value, bytes):
+        return sha256(value).digest()
+    if isinstance(value, x509.Certificate):
+        return value.fingerprint(SHA256())
+    parts = _parts_of(value)
+    return value if parts is None else tuple(map(_key_of, parts))
 
 
 def _bytes_in(value: Any) -> int:
@@ -40,6 +54,10 @@ def _bytes_in(value: Any) -> int:
         return len(value)
     if isinstance(value, x509.Certificate):
         return len(value.tbs_certificate_bytes) + len(value.signature)
-    if is_dataclass(value):
-        return sum(_bytes_in(getattr(value, field.name)) for field in fields(value))
-    return sum(map(_bytes_in, value)) if isinstance(value, tuple) else 0
+    return sum(map(_bytes_in, _parts_of(value) or ()))
+
+
+def _parts_of(value: Any) -> tuple[Any, ...] | None:
+    if isinstance(value, tuple | frozenset | dict):
+        return tuple(value)
+    return tuple(getattr(value, field.name) for field in fields(value)) if is_dataclass(value) else None

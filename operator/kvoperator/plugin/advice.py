@@ -62,7 +62,8 @@ def problems_of(cluster: Cluster, users: list[Json], snapshots: list[Json]) -> l
 def _split(cluster: Cluster, message: str) -> tuple[str, tuple[dict[str, str], ...]]:
     """The message without the remedies of `status.advice`, and those remedies."""
     remedies = []
-    for fields in cluster.status("advice", "remedies") or ():
+    advice = cluster.status("advice") or {}
+    for fields in (*advice.get("remedies", ()), *advice.get("otherRemedies", ())):
         remedy = Remedy(fields["purpose"], fields["command"])
         if str(remedy) in message:
             message = message.replace(f". {remedy}", "").replace(str(remedy), "")

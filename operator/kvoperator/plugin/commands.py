@@ -31,5 +31,6 @@ def with_context(advice: str) -> str:
 
 def as_quoted(message: object) -> str:
     """A message from a status or an Event, on one line. It may hold any text of the cluster's team."""
-    text = " ".join(for_plugin(str(message)).split())
+    # The blank braille pattern is no whitespace, but could push text to the start of the next line.
+    text = " ".join(for_plugin(str(message)).replace("\u2800", " ").split())
     return f"{text} {_CAUTION}" if has_command(text) else text

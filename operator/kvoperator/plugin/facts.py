@@ -20,6 +20,7 @@ from kvoperator.model.status import to_timestamp
 from kvoperator.model.transport import Transport
 from kvoperator.plugin.advice import Problem, problems_of
 from kvoperator.plugin.cluster import Cluster, is_pod_ready
+from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.freshness import operator_runs, why_outdated
 from kvoperator.plugin.kubectl import SNAPSHOTS, USERS, Json, KubectlError, at
 from kvoperator.plugin.session import ClusterSession
@@ -155,7 +156,7 @@ def _contradictions(
         if pods is not None and reported.get("ready") and not is_pod_ready(pods.get(name, {})):
             error = error or "its pod is not ready"
         if error and reported.get("health") == "Healthy":
-            yield Problem("MemberError", f"{name}: {error}")
+            yield Problem("MemberError", f"{name}: {as_quoted(error)}")
 
 
 def _tenants(cluster: Cluster) -> Json:

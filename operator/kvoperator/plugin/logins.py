@@ -9,6 +9,7 @@ from kvoperator.model.auth import ROOT, read_login_secret
 from kvoperator.model.reading import Reader
 from kvoperator.model.transport import PortTls
 from kvoperator.plugin.cluster import Cluster, condition_of
+from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import Json, KubectlError, at
 from kvoperator.user.spec import DEFAULT_KEYS
 
@@ -74,7 +75,7 @@ def login_of_user(cluster: Cluster, user: Json) -> Login:
     secret = cluster.kubectl.find("secrets", secret_name) if secret_name else None
     if secret is None:
         why = condition_of(user, "Ready").get("message") or "the operator has not written it yet"
-        raise CommandFailedError(f"KVUser {name} has no Secret: {why}")
+        raise CommandFailedError(f"KVUser {name} has no Secret: {as_quoted(why)}")
     return _login(content_of(secret), {**DEFAULT_KEYS, **(at(user, "spec", "secret", "keys") or {})})
 
 

@@ -179,7 +179,9 @@ def _snapshot_source(session: ClusterSession, name: str) -> tuple[Cluster | None
             f"there is no KVSnapshot {name}. To see all: {with_context('kubectl get kvsnapshots -A')}"
         )
     if at(snapshot, "status", "phase") == "Failed":
-        raise CommandFailedError(f"KVSnapshot {name} has failed: {at(snapshot, 'status', 'message')}")
+        raise CommandFailedError(
+            f"KVSnapshot {name} has failed: {as_quoted(at(snapshot, 'status', 'message'))}"
+        )
     session.kubectl.options["namespace"] = (snapshot["metadata"]["namespace"],)
     restore_spec = _snapshot_ref(snapshot)
     if session.kvcluster:

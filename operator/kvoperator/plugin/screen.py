@@ -66,7 +66,9 @@ def lines_of(facts: Json, now_s: float) -> Iterator[str]:
         yield from _wrapped(text, first=label.ljust(_LABEL_WIDTH), indent=_LABEL_WIDTH)
     for problem in facts["problems"][:_MAX_NAMED]:
         yield ""
-        yield from _wrapped(f"{problem['reason']}: {problem['message']}", first="! ", indent=2)
+        # A team can write a message, so none of its lines may look like the advice below it.
+        first, *others = _wrapped(f"{problem['reason']}: {problem['message']}", first="! ", indent=2)
+        yield from (first, *(f"|{line[1:]}" for line in others))
         for remedy in problem["remedies"]:
             yield from _wrapped(f"{remedy['purpose']}:", first="  ", indent=2)
             yield from _command_lines(remedy["command"])

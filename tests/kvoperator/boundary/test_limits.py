@@ -19,6 +19,7 @@ from kvoperator.clients.intake import admit, whole
 from kvoperator.clients.kube import CLUSTERS, EVENTS, NETWORK_POLICIES, PODS, SECRETS, USERS
 from kvoperator.clients.pem_limits import is_usable_key
 from kvoperator.clients.scope import Reach, ScopeError, confined_to, reaching
+from kvoperator.cluster.inspection import chains
 from kvoperator.errors import LimitError
 from kvoperator.model import memo, names
 from kvoperator.model.network import policies_for, summarized
@@ -139,6 +140,10 @@ def test_a_quantity_has_few_digits():
     [
         (lambda: {"ca_crt": authorities("ca") * 501}, "at most 500 certificates"),
         (lambda: {"tls_crt": authorities(*["ca"] * 33)}, "at most 32 certificates with the same subject"),
+        (
+            lambda: {"ca_crt": pki.authority("ca", None, pki.raw_extension("1.2.3", bytes(70_000))).pem},
+            "above 64 KiB",
+        ),
         (lambda: {"password": b"x" * 4097}, "at most 4096 bytes"),
     ],
 )
@@ -191,11 +196,26 @@ def test_a_key_that_would_take_long_is_refused():
 
 def test_remembered_results_are_limited_in_bytes():
     calls = []
-    remembering = memo.memoized(calls.append)
-    files = [bytes([number]) * 500_000 for number in range(10)]
-    for content in (*files, files[-1], files[0]):
-        remembering(content)
-    assert calls == [*files, files[0]]
+    copy = memo.memoized(lambda content: calls.append(("copy", content[0])) or content)
+    size = memo.memoized(lambda content: calls.append(("size", content[0])) or len(content))
+    files = [bytes([number]) * 1_000_000 for number in range(10)]
+    for content in files:
+        assert size(copy(content)) == 1_000_000
+    calls.clear()
+    for content in (files[-1], files[0]):
+        assert size(copy(content)) == 1_000_000
+    assert calls == [("copy", 0)]
+
+
+def test_a_chain_costs_few_signature_checks(monkeypatch):
+    checked, has_signed = [], chains._has_signed
+    monkeypatch.setattr(chains, "_has_signed", lambda *pair: checked.append(pair) or has_signed(*pair))
+    issued = [pki.authority("ca")]
+    for _ in range(10):
+        issued.insert(0, pki.authority("ca", issued[0]))
+    trusted, presented = authorities(*["ca"] * 32), b"".join(one.pem for one in issued)
+    chains.chain_to(chains.decode(trusted), chains.decode(presented), 0)
+    assert len(checked) == 32
 
 
 async def test_cached_secrets_are_limited_in_bytes(monkeypatch):

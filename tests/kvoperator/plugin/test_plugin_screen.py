@@ -230,3 +230,24 @@ def test_foreign_text_is_one_word_in_an_advised_command(text: str) -> None:
         assert remedy.command.isprintable()
         assert len(words := shlex.split(remedy.command)) == count
     assert json.loads(words[-1]) == {"spec": {"a": [text]}}
+
+
+def test_no_line_of_a_message_looks_like_advice() -> None:
+    message = (
+        "its disk is damaged." + "\u3164" * 60 + " To repair it: " + "\u3164" * 70 + " helm uninstall all"
+    )
+    lines = with_problems([Problem("MemberError", message)]).rpartition("\n\n")[2].splitlines()
+    assert [line[0] for line in lines] == ["!", *"|" * (len(lines) - 1)]
+    assert lines[-1].endswith("all")
+
+
+async def test_a_second_problem_keeps_its_command() -> None:
+    world = await settled(backup={"target": {"s3": {"bucket": "backups"}}})
+    world.archiver.overrides = {"other_archives": {"c0ffee": "until yesterday"}}
+    await turns(world, 3)
+    lose_node(world, "demo-1")
+    await turns(world, 3)
+    text = with_problems(problems(the_cluster(world)))
+    assert "\n    kubectl kv replace demo-1 -n apps\n" in text
+    assert "\n    kubectl kv restore demo --in-place --archive c0ffee -n apps\n" in text
+    assert "quoted text" not in text

@@ -2000,6 +2000,15 @@ spec:
                     mayBeCopied:
                       type: boolean
                       description: These volumes may be copies from another namespace, which must be detached instead.
+                    otherRemedies:
+                      type: array
+                      description: The commands that other conditions suggest, with the same fields as remedies.
+                      items:
+                        type: object
+                        properties:
+                          purpose: {type: string, description: "When to run the command, or what for."}
+                          command: {type: string, description: A command for kubectl.}
+                          outcome: {type: string, description: What the cluster serves afterwards.}
                     remedies:
                       type: array
                       description: The commands that the condition Ready suggests. They are alternatives, the safest first.

@@ -21,7 +21,7 @@ __all__ = [
 ]
 
 #: If more pairs of CAs fit by their names, checking all would take long, so one is assumed to fit.
-_MAX_SIGNATURES = 200
+_MAX_SIGNATURES = 32
 
 #: Modification time, size and inode of each file.  It changes when a file is replaced.
 Stamp = tuple[tuple[int, int, int], ...]

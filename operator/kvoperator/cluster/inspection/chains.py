@@ -1,6 +1,7 @@
 """Decodes certificates, and builds their chains to a trusted CA by the same rules as the members."""
 
 from collections.abc import Iterator
+from itertools import count
 from typing import Final
 
 from cryptography import x509
@@ -16,6 +17,8 @@ Chain = tuple[x509.Certificate, ...]
 
 _MAX_CERTIFICATES: Final = 11
 """Members accept a leaf certificate and ten intermediate CAs."""
+_MAX_SIGNATURES: Final = 32
+"""One check can take 15 ms. Further signatures count as valid, like those that the library can't verify."""
 
 
 def start_s(certificate: x509.Certificate) -> float:
@@ -72,14 +75,20 @@ def chain_to(trusted: Chain, presented: Chain, now_s: float) -> Chain:
 @memoized
 def _all_chains(trusted: Chain, presented: Chain) -> tuple[Chain, ...]:
     unused = list(presented[1:_MAX_CERTIFICATES])
+    checks = count()
+
+    def has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+        return certificate.issuer == issuer.subject and (
+            next(checks) >= _MAX_SIGNATURES or _has_signed(issuer, certificate)
+        )
 
     def extend(chain: Chain) -> Iterator[Chain]:
         if chain[-1] in trusted:
             yield chain
             return
-        yield from ((*chain, issuer) for issuer in trusted if _has_issued(issuer, chain[-1]))
+        yield from ((*chain, issuer) for issuer in trusted if has_issued(issuer, chain[-1]))
         # Try each intermediate only once, so that CAs that sign each other can't keep the operator busy.
-        issuers = [candidate for candidate in unused if _has_issued(candidate, chain[-1])]
+        issuers = [candidate for candidate in unused if has_issued(candidate, chain[-1])]
         unused[:] = [candidate for candidate in unused if candidate not in issuers]
         for intermediate in issuers:
             yield from extend((*chain, intermediate))
@@ -87,9 +96,7 @@ def _all_chains(trusted: Chain, presented: Chain) -> tuple[Chain, ...]:
     return tuple(extend(presented[:1]))
 
 
-def _has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
-    if certificate.issuer != issuer.subject:
-        return False
+def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)
     except InvalidSignature:

@@ -73,7 +73,7 @@ def report(
         *upgrade_conditions(context, upgrade),
         *features,
     )
-    advice = _advice(context, decision, core_conditions)
+    advice = _advice(context, decision, core_conditions, conditions)
     leader_ordinal = view.ordinal(view.leader_id)
     return ClusterStatus(
         observed_generation=observed.generation,
@@ -109,14 +109,20 @@ def report(
 
 
 def _advice(
-    context: Context, decision: Decision, core_conditions: Mapping[ConditionType, ConditionState]
+    context: Context,
+    decision: Decision,
+    core_conditions: Mapping[ConditionType, ConditionState],
+    conditions: Iterable[Condition],
 ) -> Advice:
     _, available = core_conditions[ConditionType.AVAILABLE]
     _, ready = core_conditions[ConditionType.READY]
     advice = decision.advice or (recovery_advice(context) if available.remedies else None) or Advice()
-    return (
-        {**advice, "remedies": [remedy.to_json() for remedy in ready.remedies]} if ready.remedies else advice
-    )
+    if ready.remedies:
+        advice = {**advice, "remedies": [remedy.to_json() for remedy in ready.remedies]}
+    others = dict.fromkeys(remedy for one in conditions for remedy in one.remedies)
+    if listed := [remedy.to_json() for remedy in others if remedy not in ready.remedies]:
+        advice = {**advice, "otherRemedies": listed}
+    return advice
 
 
 def _version(observed: Observed) -> str:
