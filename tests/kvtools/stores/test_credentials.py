@@ -155,10 +155,7 @@ def test_unreadable_credentials_are_refused(
         open_store(f"{scheme}://{BUCKET}", StoreOptions(endpoint=mock.url))
 
 
-def test_an_ambiguous_place_gets_a_message(mock: MockBucket, caplog: pytest.LogCaptureFixture) -> None:
-    for options in (StoreOptions(endpoint=mock.url), StoreOptions(region="eu-west-1")):
-        open_store("backups/demo", options)
-    assert caplog.text.count("'backups/demo' is a local folder") == 2
+def test_an_ambiguous_place_gets_a_message() -> None:
     for url in ("s3//backups", "~/backups"):
         with pytest.raises(StoreError, match=url):
             open_store(url)

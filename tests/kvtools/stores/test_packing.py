@@ -23,8 +23,10 @@ def test_the_libraries_alone_can_unpack_a_file(key: Key | None, compress: bool, 
     assert (zstandard.decompress(file, len(CONTENT)) if compress else file) == CONTENT[:size]
 
 
-def test_a_plain_file_passes() -> None:
-    assert b"".join(unpack([CONTENT], KEY)) == CONTENT
+def test_a_plain_file_passes_only_without_a_key() -> None:
+    assert b"".join(unpack([CONTENT])) == CONTENT
+    with pytest.raises(WrongKeyError, match="is not encrypted"):
+        b"".join(unpack([CONTENT], KEY))
 
 
 @FORMS
