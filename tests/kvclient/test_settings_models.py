@@ -1,6 +1,7 @@
 """How the keys of settings become the fields of a pydantic model."""
 
 import json
+import math
 import random
 import threading
 from collections import deque
@@ -22,6 +23,7 @@ from kvclient._recipes.state import State
 from kvclient.sync import Client
 from kvtest.effort import effort
 from pydantic import (
+    VERSION,
     AfterValidator,
     AliasChoices,
     AliasPath,
@@ -36,12 +38,14 @@ from pydantic import (
     Json,
     MongoDsn,
     PostgresDsn,
+    PrivateAttr,
     RootModel,
     SecretStr,
     create_model,
     field_validator,
     model_validator,
 )
+from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
 
@@ -212,6 +216,54 @@ def test_dataclasses_typed_dicts_and_items_keep_their_other_fields_too():
     assert field(list[Item], [], {"x/0/plain/port": "2"}) == [Item(plain=Plain("prod", 2))]
 
 
+def test_a_default_of_a_subclass_keeps_its_values():
+    class Local(BaseModel):
+        host: str = "local"
+        port: int = 1
+
+    class Prod(Local):
+        host: str = "prod"
+
+    class Regional(Local):
+        region: str
+
+    for default in Prod(), Prod(host="prod"), Regional(host="prod", region="eu"):
+        assert field(Local, default, {"x/port": "2"}) == Local(host="prod", port=2)
+
+
+def test_a_default_keeps_its_values_under_generated_aliases():
+    class Camel(BaseModel, alias_generator=to_camel):
+        max_size: int = 1
+
+    @dataclass
+    class Pool:
+        max_size: int = 1
+        min_size: int = 0
+
+    class Encoded(BaseModel):
+        pool: Json[Camel]
+        port: int = 1
+
+    model = create_model("One", __base__=Camel, pool=(Pool, Pool(max_size=7)))
+    assert read(model, {"pool/minSize": "2"}).pool == Pool(7, 2)
+    assert field(Encoded, Encoded(pool='{"maxSize": 7}'), {"x/port": "2"}).pool.max_size == 7
+
+
+def test_an_edit_keeps_values_that_differ_from_their_own_copies():
+    class Connected(BaseModel):
+        host: str = "local"
+        _connection: object = PrivateAttr(default_factory=object)
+
+    class Odd(BaseModel):
+        port: int = 1
+        ratio: float = 0
+        hooks: list[Any] = []
+        db: Connected = Field(default_factory=Connected)
+
+    found = field(Odd, Odd(ratio="nan", hooks=[object()], db=Connected(host="prod")), {"x/port": "2"})
+    assert (found.port, math.isnan(found.ratio), len(found.hooks), found.db.host) == (2, True, 1, "prod")
+
+
 def test_a_default_that_its_validator_refuses_needs_a_key():
     class Mail(BaseModel):
         to: Annotated[list[str], BeforeValidator(lambda text: text.split(","))] = []
@@ -262,7 +314,12 @@ class PostInit:
         self.url = self.url or f"{self.host}:{self.port}"
 
 
-@pytest.mark.parametrize("kind", [After, Before, Factory, PostInit])
+FACTORIES_GET_FIELDS = pytest.mark.skipif(
+    tuple(map(int, VERSION.split(".")[:2])) < (2, 10), reason="pydantic gives a default_factory no argument"
+)
+
+
+@pytest.mark.parametrize("kind", [After, Before, pytest.param(Factory, marks=FACTORIES_GET_FIELDS), PostInit])
 def test_a_field_that_the_model_computes_follows_an_edit(kind):
     edit = {"x/port": "2"}
     assert field(kind, Field(default_factory=kind), edit).url == "local:2"
@@ -371,6 +428,15 @@ def test_null_is_none_for_every_optional_type_that_refuses_the_text(kind):
     assert field(list[kind | None] | int, 1, {"x/3": "~"}) == [None]
     with pytest.raises(ValueError, match="s/x: "):
         field(kind, 1, {"x": "null"})
+
+
+@pytest.mark.parametrize("kind", [int, Decimal, date, UUID])
+def test_null_is_none_even_where_no_error_would_name_its_key(kind):
+    class Aliased(BaseModel, loc_by_alias=False):
+        value: kind | None = Field(alias="x")
+
+    assert read(Aliased, {"x": "null"}).value is None
+    assert field(list[kind | None] | list[str], [], {"x/0": "null"}) == [None]
 
 
 def test_a_converted_default_is_never_put_back_unchecked():

@@ -12,21 +12,25 @@ from typing import Any
 __all__ = ["arguments_of", "copied", "environment_of"]
 
 
-def arguments_of(default: Any, names: list[str], as_input: Callable[[list[str]], object]) -> dict[str, bool]:
-    """Return the fields that it takes to make ``default`` again, each with whether it then has its value.
+def arguments_of(
+    cls: Any, default: Any, aliases: dict[str, str], as_input: Callable[[list[str]], object]
+) -> dict[str, bool]:
+    """Return the fields that ``cls`` needs to make ``default``, each with whether it then has its value.
 
     An instance has only the results of its validation.  Its class may have derived a value, which must follow
     an edit.  Or it has converted one, and would do so twice.  Nothing records either, so this asks the class.
     """
-    if not names:
+    if not (names := list(aliases)):
         return {}
-    config = {"arbitrary_types_allowed": True}  # A dataclass has no configuration of its own.
-    adapter = import_module("pydantic").TypeAdapter(list[type(default)], config=config)  # type: ignore[misc]
+    # A dataclass has no configuration of its own, and gets its aliases from the model around it.
+    config = {"arbitrary_types_allowed": True, "alias_generator": lambda name: aliases.get(name, name)}
+    adapter = import_module("pydantic").TypeAdapter(list[cls], config=config)
 
     def same_values(given: list[str]) -> set[str]:
         with suppress(Exception):  # The class refuses this input.
             (made,) = adapter.validate_python([as_input(given)])
-            return {name for name in names if getattr(made, name) == getattr(default, name)}
+            # Tuples compare by identity first, which NaN and arrays need.
+            return {name for name in names if (getattr(made, name),) == (getattr(default, name),)}
         return set()
 
     needed, same, refused = names, same_values(names), []
@@ -56,10 +60,10 @@ def environment_of(cls: Any) -> list[Mapping[str, Any]]:
 
 
 def copied(value: Any) -> Any:
-    """Copy a default that can change, as pydantic does."""
+    """Copy a default that can change, as pydantic does, unless the copy would be another value."""
     try:
         hash(value)
     except TypeError:
         with suppress(Exception):  # A factory may have made something that can't be copied, such as a lock.
-            return deepcopy(value)
+            return copy if (copy := deepcopy(value)) == value else value
     return value

@@ -23,6 +23,7 @@ _Schema: TypeAlias = Mapping[str, Any]
 NULLS: Final = ("null", "~")
 _ANY: Final[_Schema] = {"type": "any"}
 _LISTS: Final = ("list", "tuple", "set", "frozenset", "deque", "generator")
+_NOT_TEXT: Final = ("int", "float", "decimal", "bool", "date", "time", "datetime", "timedelta", "uuid", "url")
 _CLASSES: Final = ("model", "dataclass", "typed-dict")
 #: Validators that get the input before the schema does.
 _EARLY_VALIDATORS: Final = ("function-before", "function-wrap")
@@ -79,7 +80,7 @@ class Shaper:
         self._model = model
         self._nones: Collection[str] = ()
         self._definitions: dict[str, _Schema] = {}
-        #: Recent defaults with their arguments.  A default is examined once, not at each edit.
+        #: Recent classes and defaults with their arguments.  A default is examined once, not at each edit.
         self._known: deque[tuple[object, dict[str, bool]]] = deque(maxlen=100)
 
     def shape(self, keys: Folder, nones: Collection[str] = ()) -> ModelInput:
@@ -117,7 +118,7 @@ class Shaper:
         if is_read_early:  # The validator may read any name.
             shaped.ignored = [name for name in shaped.ignored if "/" in name.removeprefix(place.path)]
         if value in NULLS:
-            shaped.misfits += kind in ("int", "float", "bool")
+            shaped.misfits += kind in _NOT_TEXT
             if "nullable" in kinds and (
                 place.path[:-1] in self._nones or (shaped.misfits and not is_read_early)
             ):
@@ -190,7 +191,8 @@ class Shaper:
         if place.path or any(isinstance(inner, dict) for inner in folder.values()):
             environment = [*environment, *environment_of(schema.get("cls"))]
         fields = self._fields(body, config)
-        shaped = self._filled(fields, _Place(place.path, folder, default, environment, place.tag), folder)
+        arguments = self._arguments(schema.get("cls"), default, fields)
+        shaped = self._filled(fields, arguments, place._replace(default=default, environment=environment))
         read = {path[0] for each in fields.values() for path in each.paths}
         unread = [name for name in folder if name not in read]
         extra = body.get("extra_behavior") or config.get("extra_fields_behavior", "ignore")
@@ -204,10 +206,10 @@ class Shaper:
             shaped.ignored += [place.path + name for name in unread]
         return shaped
 
-    def _filled(self, fields: dict[str, "_Field"], place: _Place, folder: Folder) -> ModelInput:
+    def _filled(self, fields: dict[str, "_Field"], arguments: dict[str, bool], place: _Place) -> ModelInput:
         """Give each field its key, or else the default's value, unless the environment has one."""
+        folder = place.value if isinstance(place.value, dict) else {}
         shaped, default = ModelInput(dict(folder)), place.default
-        arguments = self._arguments(default, fields)
         for name, each in fields.items():
             names = [path[0] for path in each.paths]
             outer = _found(place.environment, names)
@@ -242,13 +244,13 @@ class Shaper:
             if info.get("init") is not False
         }
 
-    def _arguments(self, default: Any, fields: dict[str, "_Field"]) -> dict[str, bool]:
+    def _arguments(self, cls: Any, default: Any, fields: dict[str, "_Field"]) -> dict[str, bool]:
         """Return the fields that must get the default's value, each with whether it survives that."""
         if default is None or isinstance(default, Mapping):
             return dict.fromkeys(fields, True)
         for known, arguments in self._known:
             with suppress(Exception):  # Its values can't be compared.
-                if known is default or known == default:
+                if known == (cls, default):
                     return arguments
 
         def as_input(names: list[str]) -> Folder:
@@ -257,9 +259,11 @@ class Shaper:
                 fields[name].put(folder, fields[name].input_from(default))
             return folder
 
-        was_set = getattr(default, "model_fields_set", fields)
+        # A subclass may have other defaults than the field's class, which is the one that validation makes.
+        was_set = getattr(default, "model_fields_set", fields) if type(default) is cls else fields
         names = [name for name in fields if name in was_set or "default_factory" in fields[name].schema]
-        self._known.appendleft((default, arguments_of(default, names, as_input)))
+        aliases = {name: fields[name].paths[0][0] for name in names}
+        self._known.appendleft(((cls, default), arguments_of(cls, default, aliases, as_input)))
         return self._known[0][1]
 
 
@@ -287,7 +291,7 @@ class _Field(NamedTuple):
         if self.layers[-1]["type"] != "json" or isinstance(default, Mapping):
             return copied(self.value_in(default))
         if hasattr(default, "model_dump"):
-            for text in default.model_dump(include={self.name}, round_trip=True).values():
+            for text in default.model_dump(include={self.name}, by_alias=True, round_trip=True).values():
                 return text
         return json.dumps(self.value_in(default))
 
