@@ -149,6 +149,8 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, los
         code = await process.wait()
     # A command that ends by itself may leave a service behind on purpose.
     if code < 0 or stopped.is_set() or terminating.is_set():
+        # A script's background jobs ignore SIGINT, so no further Ctrl-C would end this wait.
+        loop.add_signal_handler(signal.SIGINT, terminating.set)
         await _outlast(descendants, terminating, lost)
     with contextlib.suppress(KvClientError):  # If the check fails, rely on the lease's last renewal.
         if not await mutex.owned():
@@ -161,7 +163,9 @@ async def _run(program: Sequence[str], mutex: Mutex, stopped: asyncio.Event, los
 
 async def _outlast(descendants: Descendants, *reasons_to_end: asyncio.Event) -> None:
     if left := descendants.running():
-        say(f"Waiting for the command's processes: {', '.join(map(str, sorted(left)))}.")
+        ids = ", ".join(map(str, sorted(left)))
+        hint = "" if any(reason.is_set() for reason in reasons_to_end) else " Ctrl-C sends them SIGTERM."
+        say(f"Waiting for the command's processes: {ids}.{hint}")
     has_terminated = False
     while descendants.running():
         if not has_terminated and any(reason.is_set() for reason in reasons_to_end):
