@@ -1,7 +1,5 @@
 """What a whole member does about a silent leader. Time is simulated."""
 
-from dataclasses import replace
-
 import pytest
 from kvnode.apply.commands import CommandKind
 from kvnode.pb import rpc_pb2 as pb
@@ -34,8 +32,7 @@ def test_a_silent_leader_is_replaced_early_but_its_leases_end_no_earlier(world, 
     assert 7 not in world.member(one).applier.lessor
 
 
-@pytest.mark.parametrize("reason", ["an older voter", "a long timeout"])
-def test_members_wait_for_the_election_timeout(reason, monkeypatch):
+def test_members_wait_for_a_long_election_timeout(monkeypatch):
     def script(world, leader, one, other):
         world.cut((leader, one), (leader, other))
         put = world.put(one, b"k")
@@ -44,9 +41,8 @@ def test_members_wait_for_the_election_timeout(reason, monkeypatch):
         world.advance(4)
         assert put.results
 
-    if reason == "a long timeout":
-        monkeypatch.setattr(leader_probe, "MAX_PROBING_TIMEOUT_MS", 999)
-    Story(script, replace(QUIET, elects_early=reason != "an older voter")).run()
+    monkeypatch.setattr(leader_probe, "MAX_PROBING_TIMEOUT_MS", 999)
+    Story(script, QUIET).run()
 
 
 @story

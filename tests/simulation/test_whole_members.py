@@ -83,9 +83,10 @@ def test_reads_are_answered_during_a_committed_deletion(voters: int) -> None:
     assert any(run(seed, plan)["read during a command"] for seed in range(30))
 
 
-def test_a_new_reader_with_a_full_disk_raises_no_alarm() -> None:
+def test_a_new_reader_with_a_full_disk_raises_no_alarm(monkeypatch) -> None:
     """With this seed, a reader's disk is nearly full before it has applied its own addition."""
-    assert run(90, replace(PLANS["readers"], elects_early=False))["acknowledged"]
+    monkeypatch.setattr("kvnode.server.core.leader_probe.MAX_PROBING_TIMEOUT_MS", 0)  # no early elections
+    assert run(90, PLANS["readers"])["acknowledged"]
 
 
 def fingerprint() -> str:

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.outside
 #: Flags with a different default in kvnode, and why.
 OTHER_DEFAULTS: Mapping[str, str] = {
     "data-dir": "the suffix names the program",
+    "cors": "any web page could use a member on the same machine",
     "initial-cluster": "the help describes the default",
     "compaction-batch-limit": "small slices take a millisecond each",
     "compaction-sleep-interval": "short slices need only short pauses",

@@ -37,8 +37,6 @@ class SimPlan:
     partitions: float = 0.2
     #: The leader or another member is cut off for less than an election timeout.
     outages: float = 0.0
-    #: Whether a silent leader is replaced before the election timeout.
-    elects_early: bool = True
     #: The chance that a probe takes a late leader for a silent one.
     false_suspicions: float = 0.2
     #: Each snapshot arrives a second time after this many seconds; 0 for never.
