@@ -38,5 +38,5 @@ def test_values_stay_out_of_leveldb_at_four_fifths_of_the_quota(member):
     member.restart()
     for first in range(0, keys, 500):
         write_and_compact(member, range(first, first + 500))
-    files = [*member.home.glob("state-1/*.ldb"), *member.data_dir.glob("state-1/*.log")]
+    files = [*member.home.glob("state-1/*.ldb"), *member.home.glob("state-1/*.log")]
     assert 0 < sum(file.stat().st_size for file in files) < keys * VALUE_BYTES / 10
