@@ -110,7 +110,7 @@ def test_a_new_password_fails_no_request(workload: Kubernetes, timeline: Timelin
         )
     with_old_password = ("shop-etcdctl", "etcdctl", "get", "/shop/count")  # it is in that pod's environment
     workload.execute(*with_old_password)
-    workload.kubectl("annotate", "pod", "shop", "refresh=early")
+    workload.kubectl("annotate", "pod", "shop", "rotation=begun")
     eventually("the grace period is over", lambda: secret(workload, "shop")["username"] == "shop", 120)
     with pytest.raises(CommandFailedError, match="authentication failed"):
         workload.execute(*with_old_password)
