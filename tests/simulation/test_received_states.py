@@ -148,7 +148,7 @@ async def test_a_new_state_survives_the_deletion_of_an_old_one(tmp_path: Path) -
     gate = asyncio.Event()
     message, chunks = leader.message(60)
     receiving = asyncio.create_task(member.snapshots.receive(message, arriving(chunks, gate)))
-    await until(lambda: len(list(tmp_path.glob("state-*"))) == 3)
+    await until(lambda: len(list(tmp_path.rglob("state-*"))) == 3)
     # The first state was kept for the backup. It is deleted now.
     backup.close()
     await member.state.thread.run(lambda: None)
@@ -165,7 +165,7 @@ async def test_a_new_transfer_ends_one_whose_sender_is_silent(tmp_path: Path, te
     leader = Leader(member)
     message, chunks = leader.message(30)
     silent = asyncio.create_task(member.snapshots.receive(message, arriving(chunks, asyncio.Event())))
-    await until(lambda: len(list(tmp_path.glob("state-*"))) == 2)
+    await until(lambda: len(list(tmp_path.rglob("state-*"))) == 2)
     message, chunks = leader.message(60)
     await asyncio.wait_for(member.snapshots.receive(message._replace(term=term), arriving(chunks)), 60.0)
     assert member.applier.applied_index == 60
@@ -274,7 +274,7 @@ async def test_a_received_state_that_can_not_be_synced_stops_the_member(
     assert "Input/output error" in str(reason)
     assert syncs == 1, "a failed sync must not be repeated"
     await member.stop()
-    assert len(list(tmp_path.glob("state-*"))) == 1
+    assert len(list(tmp_path.rglob("state-*"))) == 1
 
 
 async def test_the_event_loop_runs_on_when_a_transfer_breaks_during_a_slow_sync(
@@ -299,7 +299,7 @@ async def test_the_event_loop_runs_on_when_a_transfer_breaks_during_a_slow_sync(
     await until(has_ended.is_set)
     monkeypatch.undo()
     await member.stop()
-    assert len(list(tmp_path.glob("state-*"))) == 1
+    assert len(list(tmp_path.rglob("state-*"))) == 1
 
 
 async def test_a_transfer_that_breaks_while_a_long_command_runs_leaves_no_state_behind(
@@ -314,4 +314,4 @@ async def test_a_transfer_that_breaks_while_a_long_command_runs_leaves_no_state_
     await asyncio.wait({receiving}, timeout=60)
     monkeypatch.undo()
     await member.stop()
-    assert len(list(tmp_path.glob("state-*"))) == 1
+    assert len(list(tmp_path.rglob("state-*"))) == 1

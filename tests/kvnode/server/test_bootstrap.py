@@ -102,7 +102,7 @@ async def test_a_founding_member_that_was_added_again_joins_with_its_old_flags()
         "http://127.0.0.1:2": answer(applied=5, started=[IDS["m1"]]),
         "http://127.0.0.1:3": answer(**again),
     }
-    assert await begin(config(InitialClusterState.NEW), asking(answers)) == (CLUSTER, 77, None, False)
+    assert await begin(config(InitialClusterState.NEW), asking(answers)) == (CLUSTER, 77, None)
 
     answers["http://127.0.0.1:3"]["started"] = [77]
     with pytest.raises(StartError, match="kvctl member remove 4d"):
