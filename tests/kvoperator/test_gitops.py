@@ -237,13 +237,31 @@ def test_who_counts_as_a_command(manager: str, operation: str, more: Manifest, i
     assert set_by_command(metadata) == ({REPLACE} if is_command else set())
 
 
-@pytest.mark.parametrize(
-    ("manager", "is_command"), [("kubectl-annotate", True), ("OpenAPI-Generator", False)]
-)
-def test_only_kubectl_can_repeat_a_recovery(manager: str, is_command: bool) -> None:
-    fields = {"f:metadata": {"f:annotations": {f"f:{RECOVER}": {}}}}
-    metadata = {"managedFields": [{"manager": manager, "operation": "Update", "fieldsV1": fields}]}
-    assert bool(set_by_command(metadata)) == is_command
+async def test_a_script_that_repeats_the_advised_recovery_does_nothing_in_a_later_outage() -> None:
+    async def advised_after_outage():
+        lose_node(world, "demo-1")
+        lose_node(world, "demo-2")
+        await turns(world, 12, seconds=10)
+        (remedy,) = (one for one in advice.remedies(world) if RECOVER in one["command"])
+        return remedy
+
+    world = await settled(3)
+    advice.run(world, script := await advised_after_outage())
+    await turns(world, 12, seconds=10)
+    del world.run_kubelet  # new nodes
+    await world.settle()
+    members = set(world.cluster.members)
+
+    await advised_after_outage()
+    advice.run(world, script)
+    await turns(world, 12, seconds=10)
+    assert set(world.cluster.members) == members
+    assert "was answered before" in refusals(world)[-1]
+
+    advice.run(world, await advised_after_outage())
+    await turns(world, 12, seconds=10)
+    assert len(members & set(world.cluster.members)) == 1
+    assert world.commit()
 
 
 async def test_a_value_that_comes_back_is_refused_once() -> None:

@@ -12,12 +12,13 @@ from typing import NamedTuple
 
 from kvoperator.base.kind import Tools
 from kvoperator.clients.cache import Cache
+from kvoperator.clients.feeds import Key
 from kvoperator.clients.kube import NAMESPACES, USERS, KubeReader, Manifest, ResourceType
 from kvoperator.errors import KubeError, KubeRefusedError
-from kvoperator.model.grants import Grant, find_grant
-from kvoperator.model.users import cluster_namespace
+from kvoperator.model.grants import Grant, Owned, covers_any, find_grant, key_starts
+from kvoperator.model.users import cluster_namespace, tenant_of
 
-__all__ = ["Tenants", "candidate_tenants", "grant_of", "homes_of", "read_tenants", "users_of"]
+__all__ = ["Tenants", "candidate_tenants", "grant_of", "homes_of", "owned_keys", "read_tenants", "users_of"]
 
 logger = logging.getLogger(__name__)
 
@@ -32,25 +33,36 @@ class Tenants(NamedTuple):
         return [*self.grants, *self.unread]
 
 
-async def grant_of(kube: KubeReader, grants: Sequence[Grant], namespace: str) -> Grant | None:
+async def grant_of(kube: KubeReader, grants: Sequence[Grant], namespace: str, owned: Owned) -> Grant | None:
+    """A team may choose its namespace's name, so a grant by label never covers the owner's own keys."""
     grant_by_name = find_grant(grants, namespace, None)
     needs_labels = grant_by_name is None and any(grant.namespace is None for grant in grants)
     if needs_labels and (live := await kube.get(NAMESPACES, "", namespace)):
-        return find_grant(grants, namespace, live["metadata"].get("labels") or {})
+        grant = find_grant(grants, namespace, live["metadata"].get("labels") or {})
+        return None if grant is None or covers_any(grant, owned) else grant
     return grant_by_name
 
 
+def owned_keys(cache: Cache, grants: Sequence[Grant], home: str, cluster: str) -> Owned:
+    """Where the keys of the cluster's KVUsers in its own namespace begin. Only grants by label need that."""
+    users = cache.known_in(USERS, home) if any(grant.namespace is None for grant in grants) else ()
+    return key_starts(
+        user for user in users if not tenant_of(user) and user["spec"]["clusterRef"]["name"] == cluster
+    )
+
+
 async def read_tenants(
-    tools: Tools, kube: KubeReader, grants: Sequence[Grant], namespaces: Iterable[str]
+    tools: Tools, kube: KubeReader, grants: Sequence[Grant], namespaces: Iterable[str], cluster: Key
 ) -> Tenants:
     """Find the grant of each of these namespaces that has one."""
+    owned = owned_keys(tools.cache, grants, *cluster)
     tenants = Tenants({}, {})
     outage = ""
     for name in sorted(namespaces):
         try:
             if outage and not find_grant(grants, name, None):
                 tenants.unread[name] = outage  # each further request could take until its timeout
-            elif grant := await grant_of(kube, grants, name):
+            elif grant := await grant_of(kube, grants, name, owned):
                 tenants.grants[name] = grant
         except KubeRefusedError as error:
             if not tools.cache.is_limited or await _users_in(tools.cache, tools.kube, name) is not None:

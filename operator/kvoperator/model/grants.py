@@ -1,7 +1,9 @@
 """`KVCluster.spec.grants`: the other namespaces that may use a cluster, which are its tenants."""
 
 import re
-from collections.abc import Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -9,8 +11,12 @@ from kvoperator.model.auth import Permissions, range_of_prefix, read_login_secre
 from kvoperator.model.network import as_stored, selects
 from kvoperator.model.quotas import GRANT_OWNER, QuotaRule, read_limits
 from kvoperator.model.reading import Reader, SpecError
+from kvoperator.model.users import asked_permissions
 
-__all__ = ["Grant", "find_grant", "read_grants"]
+__all__ = ["Grant", "Owned", "covers_any", "find_grant", "key_starts", "read_grants"]
+
+Owned = Sequence[bytes]
+"""The result of `key_starts`."""
 
 _PLACEHOLDER: Final = "{namespace}"
 _PREFIX: Final = re.compile(r"[\w./:@=+-]*(\{namespace\}[\w./:@=+-]*)?/", re.ASCII)
@@ -45,6 +51,23 @@ def find_grant(grants: Sequence[Grant], namespace: str, labels: Mapping[str, str
     prefix = grant.prefix.replace(_PLACEHOLDER, namespace)
     quota = grant.quota and replace(grant.quota, prefix=prefix, owner=GRANT_OWNER + namespace)
     return replace(grant, namespace=namespace, prefix=prefix, quota=quota)
+
+
+def key_starts(users: Iterable[Mapping[str, Any]]) -> Owned:
+    """The prefixes that these KVUsers call their own, and where the keys begin that they may write."""
+    starts = set()
+    for user in users:
+        with suppress(SpecError):
+            starts.add((Reader(user["spec"], "spec").text("prefix") or "").encode())
+            starts.update(key for (key, _), access in asked_permissions(user).items() if access != "read")
+    return sorted(starts)
+
+
+def covers_any(grant: Grant, starts: Owned) -> bool:
+    """A KVUser with a wider prefix, such as an administrator's, is meant to see the tenants' keys."""
+    prefix = grant.prefix.encode()
+    first = bisect_left(starts, prefix)
+    return first < len(starts) and starts[first].startswith(prefix)
 
 
 def read_grants(spec: Reader) -> tuple[Grant, ...]:

@@ -19,6 +19,8 @@ class Takeover(NamedTuple):
     source_id: int
     standby: str
     """NAMESPACE/NAME."""
+    was_forced: bool = False
+    """The standby may have left the source's writes unblocked."""
 
 
 def ignored_standbys(annotations: Mapping[str, str]) -> list[str]:
@@ -35,7 +37,8 @@ def takeovers_among(clusters: Iterable[Mapping[str, Any]], viewer: Mapping[str, 
     for cluster in clusters:
         follow = (cluster.get("status") or {}).get("follow") or {}
         if follow.get("phase") == Phase.PROMOTED and (source_id := parse_id(follow.get("sourceClusterID"))):
-            takeovers.append(Takeover(source_id, _name(cluster)))
+            was_forced = (cluster["spec"].get("follow") or {}).get("promote") == "Force"
+            takeovers.append(Takeover(source_id, _name(cluster), was_forced))
     return tuple(sorted(takeover for takeover in takeovers if takeover.standby not in ignored))
 
 

@@ -35,7 +35,7 @@ T = TypeVar("T")
 _STATUS_TIMEOUT_S: Final = 5.0
 _SERVICE_CLOSED: Final = Problem(
     "ServiceClosed",
-    "the members run, but the client Service opens only once the operator has checked the users",
+    "the members run, but the operator keeps the client Service closed",
 )
 
 

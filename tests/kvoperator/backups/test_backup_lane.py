@@ -296,8 +296,7 @@ async def test_a_statefulset_of_the_same_name_is_left_alone() -> None:
     metadata = {"name": WORKLOAD, "namespace": NAMESPACE}
     other = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": {"replicas": 0}}
     other = world.kube.put(STATEFUL_SETS, other)
-    await world.settle()
-    await run(world, 2)
+    await run(world, 40)
     assert "StatefulSet demo-archiver already exists" in world.condition("Ready")["message"]
     world.change_spec({"backup": None})
     await run(world, 2)

@@ -85,7 +85,7 @@ async def test_if_the_member_to_recover_from_can_not_start_another_one_can_be_ch
     assert ["its data is damaged" in message for message in refusals] == [True]
     # This time it has ended before it could tell.
     world._show_exit(world.kube.find(PODS, NAMESPACE, "demo-1"), 137)
-    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1")
+    kubectl_annotate(world, names.ANNOTATION_RECOVER_FROM, "demo-1/2")
     await world.operator_pass()
     await turns(world, 100)
     assert "waiting for demo-1 to start as the only member" in world.condition("Progressing")["message"]

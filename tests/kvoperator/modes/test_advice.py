@@ -254,11 +254,14 @@ async def test_the_archive_of_a_former_cluster_is_restored_or_ignored(outcome: s
     run(world, remedy)
     await turns(world, 25)
     if outcome == "KeepsData":
+        assert world.condition("Ready")["status"] == "True"
         assert (
             f"--ignore={former_id}" in world.kube.find(PODS, NAMESPACE, POD)["spec"]["containers"][0]["args"]
         )
     else:
         assert (world.swaps, world.status()["restore"]["phase"]) == (1, "Restored")
+        await world.settle(ignores_archives=False)
+        assert world.condition("Ready")["status"] == "True"
 
 
 async def test_a_standby_whose_source_was_restored_copies_it_again() -> None:

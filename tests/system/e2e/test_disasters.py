@@ -189,6 +189,7 @@ def test_the_namespace_is_deleted_twice(git: Git, timeline: Timeline):
         notes.append(git.check_return())
     with timeline.step("... beside it, without autoRestore") as notes:
         notes += [row(PLAIN, "PredecessorArchive"), f"has {len(stored(PLAIN))} of 1 writes"]
+        assert KUBE.get("service", PLAIN.name)["spec"]["selector"]["kvcluster.dev/serving"] == "closed"
     assert not STALE.condition("ArchiveContinued")
 
     with timeline.step("... namespace deleted again") as notes:

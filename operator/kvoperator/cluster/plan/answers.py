@@ -40,7 +40,8 @@ def stale_requests(observed: Observed) -> list[ConsumeAnnotation]:
         new_value = f"{target_of(shown)}/{observed.answers.serial + 1}"
         again = by_annotating(observed, "", name, new_value).command
         message = (
-            f"{name}={shown} is refused: {why}, and seems to come from a manifest. Remove it there. "
+            f"{name}={shown} is refused: {why}, and seems to come from a manifest or a script. "
+            "Remove it there. "
             f"To ask again, give it a new value, there or by hand: {again}"
         )
         refusals.append(ConsumeAnnotation(name=name, value=value, refusal=message))

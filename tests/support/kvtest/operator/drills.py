@@ -97,7 +97,7 @@ async def lose_namespace(world: Site, **spec: Any) -> None:
     """The same manifest is applied again. Unless the data is back, the status must say so."""
     await back_up(world)
     world.lose_namespace(**spec)
-    await world.settle()
+    await world.settle(ignores_archives=False)
     await back_up(world)
     await turns(world, 10, seconds=3)
 
@@ -210,6 +210,7 @@ async def meet_twin(world: Site) -> None:
     world.superseded.clear()
     world.archiver.overrides = {}
     await until(world, "the warning ends", lambda: not world.condition("SoleWriter"))
+    await world.settle()
 
 
 async def wipe_disks(world: Site) -> None:

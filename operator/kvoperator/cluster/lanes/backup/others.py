@@ -1,17 +1,19 @@
 """Warns about other clusters, as the backup target and the standbys reveal them.
 
 ArchiveContinued is False if another archive has data that this cluster may lack. SoleWriter is False if a
-promoted standby or a restored cluster takes writes in this cluster's place.
+promoted standby or a restored cluster takes writes in this cluster's place. With the reason ServiceClosed,
+either one keeps clients out; see `facts.closure`.
 """
 
 from collections.abc import Iterable
 
 from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.facts.closure import awaits_archives
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
 from kvoperator.model.advice import Diagnosis, Outcome, Remedy, advise, as_word
-from kvoperator.model.backup_status import ArchiverReport
-from kvoperator.model.conditions import Condition, ConditionType, Reason
+from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
+from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_IGNORED_STANDBYS
 from kvoperator.model.standbys import ignored_standbys
 
@@ -21,7 +23,17 @@ __all__ = ["archive_conditions", "sole_writer_conditions"]
 def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
     """The condition ArchiveContinued. It stays False until an archiver clears it, or a restore begins."""
     observed = context.observed
-    if report is None or not report.location:
+    is_closed = awaits_archives(observed) or _may_replace_lost_cluster(context)
+    # A failing archiver may not have seen the other archives.
+    is_unsure = report is not None and report.errors.keys() - {PROOF_JOB} and not report.other_archives
+    if report is None or not report.location or (is_closed and is_unsure):
+        if is_closed:
+            message = "the client Service stays closed until the archiver has looked for earlier archives"
+            return (
+                context.condition(
+                    ConditionType.ARCHIVE_CONTINUED, ConditionStatus.UNKNOWN, Reason.PENDING, message
+                ),
+            )
         old_conditions = () if observed.active_restore else observed.status.conditions
         return tuple(
             condition for condition in old_conditions if condition.type == ConditionType.ARCHIVE_CONTINUED
@@ -36,7 +48,19 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
         Remedy("To continue with that data", f"{restore} -n {observed.namespace}", Outcome.RESTORES_BACKUP),
         _remedy_to_ignore(context, "To ignore it", others),
     )
-    return (context.condition(ConditionType.ARCHIVE_CONTINUED, False, *diagnosis),)
+    return (context.condition(ConditionType.ARCHIVE_CONTINUED, False, *_closing(diagnosis, is_closed)),)
+
+
+def _may_replace_lost_cluster(context: Context) -> bool:
+    """Whether the cluster is new, and nothing has looked into its backup target. autoRestore would have."""
+    spec, observed = context.spec, context.observed
+    is_new = observed.status.cluster_id is None and not observed.claims
+    return is_new and spec.follow is None and not (spec.backup and spec.backup.has_auto_restore)
+
+
+def _closing(diagnosis: Diagnosis, is_closed: bool) -> Diagnosis:
+    message = f"the client Service is closed: {diagnosis.message}"
+    return Diagnosis(Reason.SERVICE_CLOSED, message, diagnosis.remedies) if is_closed else diagnosis
 
 
 def _remedy_to_ignore(context: Context, purpose: str, archives: Iterable[str]) -> Remedy:
@@ -45,7 +69,7 @@ def _remedy_to_ignore(context: Context, purpose: str, archives: Iterable[str]) -
 
 
 def sole_writer_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
-    """The condition SoleWriter. It only warns, because a person must choose which cluster's writes count."""
+    """The condition SoleWriter. A person must choose which cluster's writes count."""
     observed = context.observed
     kind = ConditionType.SOLE_WRITER
     has_alarm = any(status.has_corrupt_alarm for status in observed.statuses.values())
@@ -53,11 +77,17 @@ def sole_writer_conditions(context: Context, report: ArchiverReport | None) -> t
         return ()
     report = report or ArchiverReport()
     old_conditions = tuple(condition for condition in observed.status.conditions if condition.type == kind)
+    is_unknown = context.spec.backup is not None and not report.location
+    if is_unknown and any(old.reason == Reason.SERVICE_CLOSED for old in old_conditions):
+        # Without an archiver, only the command that ignores an archive opens the Service.
+        is_ignored = context.spec.backup and context.spec.backup.ignored_archives
+        if not is_ignored or old_conditions[0].observed_generation == observed.generation:
+            return old_conditions
+        old_conditions = ()
     if diagnosis := _diagnose_other_writer(context, report):
         if not observed.statuses:  # only the members know whether their writes are blocked
             return old_conditions
         return (context.condition(kind, False, *diagnosis),)
-    is_unknown = context.spec.backup is not None and not report.location
     return old_conditions if is_unknown else ()
 
 
@@ -68,16 +98,16 @@ def _diagnose_other_writer(context: Context, report: ArchiverReport) -> Diagnosi
     observed_standbys = (
         takeover.standby for takeover in observed.takeovers if takeover.source_id in own_cluster_ids
     )
-    purpose = "If you keep this one, dismiss the warning"
+    purpose = "To keep this one"
+    problem = "writes may go to two clusters. Keep one, and hibernate or delete the other"
+    if report.successors:
+        problem += f": {', '.join(report.successors)} was restored in this one's place"
+        diagnosis = advise(Reason.SUPERSEDED, problem, _remedy_to_ignore(context, purpose, report.successors))
+        return _closing(diagnosis, is_closed=True)
     if standbys := sorted({*observed_standbys, *report.standbys}.difference(ignored)):
-        other_writer = f"the standby {', '.join(standbys)} has taken over"
+        problem += f": the standby {', '.join(standbys)} has taken over"
         remedy = by_annotating(
             observed, purpose, ANNOTATION_IGNORED_STANDBYS, ",".join([*ignored, *standbys])
         )
-    elif report.successors:
-        other_writer = f"{', '.join(report.successors)} was restored in this one's place"
-        remedy = _remedy_to_ignore(context, purpose, report.successors)
-    else:
-        return None
-    problem = f"writes may go to two clusters. Keep one, and hibernate or delete the other: {other_writer}"
-    return advise(Reason.SUPERSEDED, problem, remedy)
+        return advise(Reason.SUPERSEDED, problem, remedy)
+    return None

@@ -40,7 +40,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
         tools.metrics.show_tenants(*key, {})
         return Proposal()
     requesting = candidate_tenants(tools.cache, spec.grants, observed.namespace)
-    grants, unread = await read_tenants(tools, tools.cache, spec.grants, requesting)
+    grants, unread = await read_tenants(tools, tools.cache, spec.grants, requesting, key)
     users = await _users(tools.cache, *key, grants)
     check = tools.known_quotas.setdefault(key, QuotaCheck())
     is_standby = is_following(spec.follow, observed.status)
@@ -59,7 +59,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[plan.ChangeQuotas
         check.may_change = True
     # A grant's rule stays while the grant does, so a tenant can't lift it by deleting its KVUsers.
     limited_tenants = {rule.tenant for rule in check.stored.rules.values()} - {"", observed.namespace}
-    idle = await read_tenants(tools, tools.cache, spec.grants, limited_tenants - requesting)
+    idle = await read_tenants(tools, tools.cache, spec.grants, limited_tenants - requesting, key)
     grants = grants | idle.grants
     tools.metrics.show_tenants(*key, _usage(check.stored, grants))
     grant_rules = [grant.quota for _, grant in sorted(grants.items()) if grant.quota]
@@ -84,7 +84,7 @@ async def _users(cache: Cache, namespace: str, cluster: str, grants: Mapping[str
         grant = grants.get(user["metadata"]["namespace"])
         if (user.get("spec") or {}).get("quotas") or (grant and grant.quota):
             spec_cluster = user["spec"]["clusterRef"]["name"]
-            if cluster in (spec_cluster, await cluster_with_account(cache, user, spec_cluster)):
+            if cluster in (spec_cluster, await cluster_with_account(cache, cache, user, spec_cluster)):
                 users.append(read_user_quotas(user, grant.prefix if grant else ""))
     return sorted(users, key=lambda quotas: quotas.name)
 

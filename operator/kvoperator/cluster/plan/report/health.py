@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision
 from kvoperator.cluster.plan.facts.access import is_service_closed
+from kvoperator.cluster.plan.facts.closure import awaits_archives, is_replaced
 from kvoperator.cluster.plan.facts.mode import Mode, pod_to_keep
 from kvoperator.cluster.plan.facts.network import network_hint, network_remedies
 from kvoperator.cluster.plan.facts.quorum import quorum_of
@@ -69,7 +70,7 @@ def health_of(
         degraded = True, known_cause
     symptom = known_cause or _symptom(context, decision, available, degraded)
     if available[0] is True and is_service_closed(context.observed):
-        available = False, Diagnosis(Reason.WAKING, "the Service opens once the users are checked")
+        available = False, _why_closed(context.observed)
     conditions = {
         ConditionType.AVAILABLE: available,
         ConditionType.DEGRADED: degraded,
@@ -77,6 +78,14 @@ def health_of(
         **dict(_paused_and_hibernated(context, decision)),
     }
     return ClusterHealth(conditions, symptom, is_explained=known_cause is not None)
+
+
+def _why_closed(observed: Observed) -> Diagnosis:
+    if is_replaced(observed):
+        return Diagnosis(Reason.SUPERSEDED, "the Service is closed: another cluster has replaced this one")
+    if awaits_archives(observed):
+        return Diagnosis(Reason.BACKUP_PENDING, "the Service opens once no earlier archive is in question")
+    return Diagnosis(Reason.WAKING, "the Service opens once the users are checked")
 
 
 def _is_overdue(context: Context, operation: Operation) -> bool:

@@ -11,6 +11,8 @@ from typing import Final
 from kvnode.status import ReasonCode
 
 from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.facts.access import is_service_closed
+from kvoperator.cluster.plan.facts.closure import is_replaced
 from kvoperator.cluster.plan.modes.founding import is_founder_unresponsive
 from kvoperator.cluster.plan.report.health import ClusterHealth, ConditionState
 from kvoperator.cluster.plan.report.restore import failed_restore
@@ -67,8 +69,10 @@ def ready_condition(context: Context, health: ClusterHealth, features: Iterable[
     unmet = list(filter(_is_unmet, ranked))
     causes = _certificate_causes(context, unmet)
     if health.symptom is None:
-        if causes := [*causes, *map(_diagnosis_of, unmet)]:
+        if causes := [*causes, *_closures(context, ranked), *map(_diagnosis_of, unmet)]:
             return False, causes[0]
+        if is_service_closed(context.observed):
+            return False, Diagnosis(Reason.RECONCILING, "opening the client Service")
         all_good = Diagnosis(Reason.ALL_GOOD, "the cluster is as specified, and serves")
         return True, next(_warnings(context, ranked), all_good)
     if health.symptom.reason not in _GENERIC_REASONS:
@@ -80,6 +84,22 @@ def ready_condition(context: Context, health: ClusterHealth, features: Iterable[
     return False, diagnosis._replace(
         reason=_reported_reason(context, health, health.symptom.reason, diagnosis.reason)
     )
+
+
+def _closures(context: Context, features: Sequence[Condition]) -> Iterator[Diagnosis]:
+    """Why other clusters' data keeps the client Service closed."""
+    observed, by_type = context.observed, {feature.type: feature for feature in features}
+    if (writer := by_type.get(ConditionType.SOLE_WRITER)) and is_replaced(observed):
+        yield _diagnosis_of(writer)._replace(reason=Reason.SUPERSEDED)
+    archive, backup = map(by_type.get, (ConditionType.ARCHIVE_CONTINUED, ConditionType.BACKUP_READY))
+    if archive and archive.reason == Reason.SERVICE_CLOSED:
+        is_restored = context.spec.restore is not None
+        yield _diagnosis_of(archive)._replace(
+            reason=Reason.NEWER_ARCHIVE if is_restored else Reason.PREDECESSOR_ARCHIVE
+        )
+    elif archive and archive.reason == Reason.PENDING and backup:
+        reason = backup.reason if backup.is_problem else Reason.BACKUP_PENDING
+        yield Diagnosis(reason, f"{archive.message}: {backup.message}", backup.remedies)
 
 
 def _reported_reason(context: Context, health: ClusterHealth, symptom: str, cause: str) -> str:

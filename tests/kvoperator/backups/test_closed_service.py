@@ -1,0 +1,123 @@
+"""Clients are kept from a cluster that another has replaced, and from a new one beside an older archive."""
+
+import pytest
+from kvoperator.clients.kube import CLUSTERS, PODS, SERVICES
+from kvoperator.model.names import LABEL_SERVING
+from kvtest.operator import advice
+from kvtest.operator.archiver import POD
+from kvtest.operator.mistakes import settled, turns
+from kvtest.operator.world import NAME, NAMESPACE, World
+
+BACKUP = {"schedule": "@daily", "target": {"s3": {"bucket": "backups"}}}
+
+
+def is_open(world):
+    service = world.kube.find(SERVICES, NAMESPACE, NAME)
+    return service is not None and service["spec"]["selector"][LABEL_SERVING] == "true"
+
+
+def ready(world):
+    return world.condition("Ready")["status"], world.condition("Ready")["reason"]
+
+
+def promote_standby(world, namespace):
+    world.kube.put(
+        CLUSTERS,
+        {
+            "apiVersion": CLUSTERS.api_version,
+            "kind": CLUSTERS.kind,
+            "metadata": {"name": "standby", "namespace": namespace},
+            "spec": {"follow": {"promote": "Force"}},
+            "status": {"follow": {"phase": "Promoted", "sourceClusterID": world.status()["clusterID"]}},
+        },
+    )
+
+
+async def follow_advice_to_keep_it(world):
+    advice.run(world, advice.remedies(world)[-1])
+    await turns(world, 10)
+    assert is_open(world)
+    assert ready(world)[0] == "True"
+
+
+async def test_a_source_that_returns_after_a_forced_switch_is_closed_until_its_owner_keeps_it():
+    world = await settled(1)
+    world.run_kubelet = lambda pod: None
+    world.processes.clear()
+    promote_standby(world, NAMESPACE)
+    await turns(world, 3)
+    assert not is_open(world)
+    del world.run_kubelet
+    for _ in range(20):
+        await turns(world, 1)
+        assert not is_open(world)
+    assert ready(world) == ("False", "Superseded")
+    await follow_advice_to_keep_it(world)
+
+
+async def test_a_standby_of_another_team_only_causes_a_warning():
+    world = await settled(1)
+    promote_standby(world, "elsewhere")
+    await turns(world, 5)
+    assert is_open(world)
+    assert ready(world) == ("True", "Superseded")
+
+
+async def test_a_drill_whose_standby_is_ignored_beforehand_never_closes_the_source():
+    world = await settled(1)
+    ignored = {"kvcluster.dev/ignored-standbys": f"{NAMESPACE}/standby"}
+    cluster = world.kube.find(CLUSTERS, NAMESPACE, NAME)
+    world.kube.update(CLUSTERS, cluster, lambda one: one["metadata"]["annotations"].update(ignored))
+    promote_standby(world, NAMESPACE)
+    for _ in range(5):
+        await turns(world, 1)
+        assert is_open(world)
+
+
+async def test_a_cluster_that_was_restored_elsewhere_stays_closed_without_its_archiver():
+    world = await settled(1, backup=BACKUP)
+    world.archiver.overrides = {"successors": ["c0ffee"]}
+    await turns(world, 4)
+    assert ready(world) == ("False", "Superseded")
+    remedy = advice.remedies(world)[-1]
+    world.archiver.is_reachable = False
+    world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, POD))
+    for _ in range(6):
+        await turns(world, 1)
+        assert not is_open(world)
+    advice.run(world, remedy)
+    await turns(world, 5)
+    assert is_open(world)
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_new_cluster_beside_an_archive_serves_nobody_until_its_owner_decides(is_restored):
+    world = World(1, replicas=1, spec={"backup": BACKUP})
+    world.archiver.overrides = {"other_archives": {"c0ffee": "until yesterday"}, "is_restored": is_restored}
+    for _ in range(50):
+        await turns(world, 1)
+        assert not is_open(world)
+    assert ready(world) == ("False", "PredecessorArchive")
+    assert "--in-place --archive c0ffee" in advice.remedies(world)[0]["command"]
+    world.archiver.overrides = {}  # the archiver leaves out what the spec ignores
+    await follow_advice_to_keep_it(world)
+
+
+async def test_a_new_cluster_says_that_it_waits_for_its_bucket():
+    world = World(1, replicas=1, spec={"backup": BACKUP})
+    world.archiver.overrides = {"errors": {"survey": "the bucket doesn't answer"}}
+    await turns(world, 50)
+    assert not is_open(world)
+    assert ready(world) == ("False", "BackupFailing")
+    assert "the bucket doesn't answer" in world.condition("Ready")["message"]
+    world.archiver.overrides = {}
+    await world.settle()
+    assert is_open(world)
+
+
+async def test_a_serving_cluster_that_finds_another_archive_goes_on_serving():
+    world = await settled(1, backup=BACKUP)
+    world.archiver.overrides = {"other_archives": {"c0ffee": "until yesterday"}}
+    await turns(world, 5)
+    assert is_open(world)
+    assert ready(world) == ("True", "PredecessorArchive")
