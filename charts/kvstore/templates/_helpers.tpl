@@ -15,7 +15,7 @@ Parent charts may call kvstore.fullname, kvstore.endpoint and kvstore.rootSecret
 
 {{- define "kvstore.endpoint" -}}
 {{- $tls := (include "kvstore.spec" . | fromYaml).tls | default dict -}}
-{{- $scheme := ternary "https" "http" (not (empty (or $tls.managed $tls.issuerRef $tls.client $tls.clientSecretName))) -}}
+{{- $scheme := ternary "https" "http" (not (empty (or $tls.managed $tls.issuerRef $tls.client))) -}}
 {{- printf "%s://%s.%s.svc:2379" $scheme (include "kvstore.fullname" .) .Release.Namespace -}}
 {{- end -}}
 

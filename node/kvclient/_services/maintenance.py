@@ -71,7 +71,7 @@ class MaintenanceCalls:
     ) -> rpc_pb2.StatusResponse:
         """Return the member's status.  This works without a quorum.
 
-        ``with_memory`` fills in ``memoryBytes``, which etcd and old members leave at 0.
+        ``with_memory`` fills in ``memoryBytes``, which etcd leaves at 0.
         """
         return await self._connections.unary(
             methods.STATUS,

@@ -129,7 +129,7 @@ async def migrate_cluster(tools: Tools, cluster: Manifest, history: PassHistory)
         requirement = f"patched with {json.dumps(patch)}, which the operator may not do: {error}"
         raise SpecError("spec", None, requirement) from error
     message = f"the spec was patched for this operator. Do the same in your manifest: {json.dumps(patch)}"
-    await tools.events.post(cluster, Event(reason="SpecMigrated", message=message))
+    await tools.events.post(cluster, Event(reason="SpecMigrated", message=message, is_warning=True))
     return True
 
 

@@ -18,7 +18,7 @@ __all__ = ["ACCOUNT", "bound_account"]
 
 ACCOUNT = "kv-backups"
 _KEYS = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
-_NO_KEYS = {"AWS_EC2_METADATA_DISABLED": "true", "AWS_METADATA_ENDPOINT": "http://127.0.0.1:9"}
+_NO_KEYS = {"AWS_EC2_METADATA_DISABLED": "true", "AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://127.0.0.1:9"}
 """A pod with another account must not ask a cloud's metadata address."""
 
 
