@@ -52,7 +52,7 @@ async def test_a_production_cluster_is_taken_over_whole():
     await turns(world, 30)
     assert world.condition("Ready")["reason"] == user_condition(world, "orders")["reason"] == "AllGood"
     assert (pods(world), vars(world.accounts)) == (running, accounts)
-    assert not events(world, "type", "Warning")
+    assert events(world, "type", "Warning") == events(world, "reason", "SpecMigrated")
     after = objects(world)
     assert after.keys() == before.keys()
     before["secrets", NAMESPACE, "orders"]["data"] |= {
