@@ -114,6 +114,9 @@ def restore(
             else stack.enter_context(open_snapshot(snapshot, scratch=scratch, checks_hash=checks_hash))
         )
         sha256 = opened.sha256()
+        if bump_revision:
+            # Members with different revisions must not form one cluster.
+            initial_cluster_token += f"\0{bump_revision}"
         member_ids = {
             member: _derive_id("restored member", sha256, initial_cluster_token, *sorted(peer_urls))
             for member, peer_urls in initial_cluster.items()

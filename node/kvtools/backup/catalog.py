@@ -188,6 +188,12 @@ class Catalog:
         return [file.name for file in self.snapshots if file[:4] not in present]
 
     @property
+    def with_manifest(self) -> list[Snapshot]:
+        """The data files of the finished snapshots, oldest first."""
+        finished = {file[:4] for file in self.snapshots}
+        return sorted(file for file in self.snapshot_data if file[:4] in finished)
+
+    @property
     def extent(self) -> str:
         """The range of times and revisions, as text.  The catalog must have a snapshot."""
         first = self.snapshots[0]

@@ -66,7 +66,7 @@ async def join(
     cluster_id = (await current(client)).cluster_id
     catalogs = await in_thread(lambda: archive.catalogs(cluster_id))
     newest = catalogs[-1]
-    snapshots = [file for catalog in catalogs for file in sorted(catalog.snapshot_data)]
+    snapshots = [file for catalog in catalogs for file in catalog.with_manifest]
     if snapshots and snapshots[-1].name.endswith(".age") and not archive.has_key:
         raise BackupError(
             f"{archive.store} is encrypted, but no key was given. To stop encrypting, use another folder"

@@ -289,3 +289,9 @@ def test_only_versions_that_understand_the_feature_level_can_use_the_data(tmp_pa
     else:
         restored(snapshot, tmp_path / "data")
         assert json.loads((tmp_path / "data/identity.json").read_text())["format_version"] == format_version
+
+
+def test_members_with_different_bumps_belong_to_different_clusters(snapshot: Path, tmp_path: Path) -> None:
+    bumps = enumerate((0, 1000, 2000, 2000))
+    results = [restored(snapshot, tmp_path / str(number), bump_revision=bump) for number, bump in bumps]
+    assert len({result.cluster_id for result in results}) == 3

@@ -128,3 +128,23 @@ def test_a_small_segment_cannot_claim_a_huge_change(backup, tmp_path, size_bytes
     else:
         with pytest.raises(DamagedFileError, match="impossible size"):
             next(changes)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "{revision:019}-{number:012}-{segment:012}-{time_ms:013}.snapshot.zst.age",
+        "9223372036854775000-{number:012}-{segment:012}-{time_ms:013}-" + "0" * 32 + ".json",
+    ],
+    ids=["encrypted data without a manifest", "an impossible revision"],
+)
+def test_a_stray_empty_file_stops_no_restore(backup, tmp_path, name):
+    assert backup("run").code == 0
+    (manifest,) = tmp_path.glob("archive/*/snapshots/*.json")
+    revision, number, segment, time_ms = map(int, manifest.name.split("-")[:4])
+    manifest.with_name(
+        name.format(revision=revision, number=number + 1, segment=segment, time_ms=time_ms)
+    ).touch()
+    restored = backup("restore", f"--revision={revision}", f"--data-dir={tmp_path / 'data'}")
+    assert restored.code == 0, restored.error_text
+    assert "is encrypted" not in backup("run").error_text

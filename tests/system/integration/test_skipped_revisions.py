@@ -1,5 +1,7 @@
 """After a forced switch or a recovery, no revision of a lost write is used again."""
 
+import os
+import signal
 import time
 
 import pytest
@@ -68,3 +70,25 @@ def test_a_recovery_skips_revisions_once_and_new_members_agree(tmp_path):
         assert [call_kvctl(cluster.endpoints, "put", key, "").code for key in ("key2", "key3")] == [0, 1]
         reader = cluster.add_reader()
         wait_until(lambda: reader.hash_kv().hash == member.hash_kv().hash, what="the new member agrees")
+
+
+async def test_a_member_that_hangs_does_not_block_a_forced_switch(tmp_path):
+    for name in "ab":
+        (tmp_path / name).mkdir()
+    with (
+        ClusterProcesses(tmp_path / "a", token="a") as old,
+        ClusterProcesses(tmp_path / "b", 3, token="b") as new,
+    ):
+        async with (
+            Client(old.endpoints, timeout_s=DEADLINE_S) as source,
+            Client(new.leader().client_url, timeout_s=DEADLINE_S) as target,
+        ):
+            await source.put("key", "kept")
+            async with following(source, target, passes_on=False):
+                pass
+            os.kill(pid := new.followers()[0].pid, signal.SIGSTOP)
+            try:
+                await control.force_switch(target)
+            finally:
+                os.kill(pid, signal.SIGCONT)
+            assert (await target.range("key")).header.revision > SKIPPED

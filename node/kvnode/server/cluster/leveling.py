@@ -29,6 +29,8 @@ __all__ = ["LevelRaiser"]
 CHECK_S = 1.0
 #: How long a member may take to report its ``--max-feature-level``.
 ASK_TIMEOUT_S = 2.0
+#: The same in an emergency, whose request must still be answered within the client's timeout.
+_EMERGENCY_TIMEOUT_S = 1.0
 _METHOD = "max_feature_level"
 
 log = logging.getLogger(__name__)
@@ -59,8 +61,21 @@ class LevelRaiser:
 
     async def raise_in_emergency(self, level: int) -> None:
         """Raise the level unless a connected member rules that out.  An absent one stops if it is too old."""
-        if self._state.applier.features.level < level and await self._connected_members_allow(level):
+        if not self._state.applier.features.level < level <= self._max_level:
+            return
+        answers = await asyncio.gather(*(self._rules_out(member_id, level) for member_id in self._peer_ids()))
+        if not any(answers):
             await self._propose(level)
+
+    async def _rules_out(self, member_id: int, level: int) -> bool:
+        """A member that hangs counts as absent, or it would block the way out of the emergency."""
+        known = self._transport.feature_level(member_id)
+        if known is None or known < level:
+            return known is not None
+        try:
+            return int(await self._transport.call(member_id, _METHOD, b"", _EMERGENCY_TIMEOUT_S)) < level
+        except KvError:
+            return False
 
     async def _connected_members_allow(self, level: int) -> bool:
         levels = [self._transport.feature_level(member_id) for member_id in self._peer_ids()]
