@@ -2,10 +2,10 @@
 
 import re
 import sys
-from os.path import commonprefix
 from typing import Final
 
 from kvtools.console.differences import Matcher
+from kvtools.keyfiles.entries import common_prefix
 
 __all__ = ["change", "readable"]
 
@@ -50,8 +50,8 @@ def _texts(lines: list[bytes], shows_end: bool) -> list[str]:
 
 def _around_change(*texts: str) -> list[str]:
     """Shorten the strings' common prefix and suffix to a little context."""
-    head = len(commonprefix(texts))  # noqa: RUF071 no paths
-    tail = len(commonprefix([text[head:][::-1] for text in texts]))  # noqa: RUF071 no paths
+    head = len(common_prefix(texts))
+    tail = len(common_prefix([text[head:][::-1] for text in texts]))
     head, tail = (max(same - _CONTEXT_CHARACTERS, 0) for same in (head, tail))
     return ["..." * bool(head) + text[head : len(text) - tail] + "..." * bool(tail) for text in texts]
 

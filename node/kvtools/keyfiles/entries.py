@@ -1,7 +1,9 @@
 """What the formats share: a file's entries, its errors, and how a string stands for bytes."""
 
 from base64 import b64decode, b64encode
-from typing import Final, Literal
+from bisect import bisect_left
+from collections.abc import Sequence
+from typing import AnyStr, Final, Literal
 
 __all__ = [
     "BINARY",
@@ -13,6 +15,7 @@ __all__ = [
     "Entry",
     "Format",
     "Nulls",
+    "common_prefix",
     "from_base64",
     "from_string",
     "joined",
@@ -80,3 +83,9 @@ def from_base64(text: str, line: int, advice: str = "") -> bytes:
         return b64decode("".join(text.split()), validate=True)
     except ValueError as error:
         raise BadFileError(line, f"invalid base64 ({error}){advice}") from None
+
+
+def common_prefix(texts: Sequence[AnyStr]) -> AnyStr:
+    """Return what all texts begin with.  Python 3.15 deprecates ``os.path.commonprefix``."""
+    first, last = min(texts), max(texts)
+    return first[: bisect_left(range(len(first)), True, key=lambda end: first[: end + 1] != last[: end + 1])]

@@ -14,7 +14,7 @@ from typing import Final
 from kvnode.pb.kv_pb2 import KeyValue
 
 from kvtools.backup.rollback.spool import ITEM_BYTES, RUN_BYTES, Spool, batched
-from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, to_string
+from kvtools.keyfiles.entries import BadFileError, Encoding, Entry, Format, Nulls, common_prefix, to_string
 from kvtools.keyfiles.from_json import read_json
 from kvtools.keyfiles.from_yaml import read_yaml
 
@@ -126,7 +126,7 @@ class SortedEntries:
             # Free this run now.  Otherwise it would stay in memory while the next run is collected.
             run.clear()
         #: What all keys begin with.
-        self.common_prefix = os.path.commonprefix(extremes or [prefix]) or b""  # noqa: RUF071 keys, not paths
+        self.common_prefix = common_prefix(extremes or [prefix])
 
     def pairs(self) -> Iterator[KeyValue]:
         """Yield the pairs in key order.  Raises BadFileError at a key that occurs twice."""
