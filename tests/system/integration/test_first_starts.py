@@ -142,7 +142,7 @@ async def test_a_restarted_member_serves_no_reads_until_it_has_all_acknowledged_
     trio = cluster(3)
     member = trio.followers()[0]
     assert member.terminate() == 0
-    old = shutil.copytree(member.data_dir, tmp_path / "old")
+    old = shutil.copytree(member.home, tmp_path / "old")
     member.restart()
     async with Client(member.client_url, timeout_s=DEADLINE_S) as client:
         for number in range(200):
