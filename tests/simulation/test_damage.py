@@ -70,7 +70,7 @@ async def test_a_member_that_finds_damage_stops_with_status_13(
     await member.stop()
     # After a restart, the member has no records in memory.
     member = await started(config)
-    for table in (tmp_path / "data").glob("state*/*.ldb"):
+    for table in (tmp_path / "data").rglob("*.ldb"):
         data = bytearray(table.read_bytes())
         for at in range(50, len(data) // 2, 100):
             data[at] ^= 1

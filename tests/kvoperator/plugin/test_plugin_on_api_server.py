@@ -3,6 +3,7 @@
 import io
 import json
 import os
+import re
 import select
 import socket
 import tarfile
@@ -213,24 +214,28 @@ def test_replace_takes_a_reader_but_recover_and_detach_do_not(apps: Namespace) -
     assert "demo-reader-0" in apps.live("demo-reader")["metadata"]["annotations"].values()
 
 
+def without_tokens(request: Json) -> Json:
+    return {key: value.partition("/")[0] for key, value in request.items()}
+
+
 def test_recover_takes_the_advised_member_and_reports_a_refusal(apps: Namespace) -> None:
     apps.cluster()
     advice = {"recoverFrom": "demo-0", "appliedEntries": {"demo-0": 9}}
     apps.report(serves=False, message=ADVICE, advice=advice)
 
     def refuse() -> None:
-        asked = {"kvcluster.dev/recover-from": "demo-0"}
-        assert apps.take_request() == asked
+        asked = apps.take_request()
+        assert without_tokens(asked) == {"kvcluster.dev/recover-from": "demo-0"}
         metadata = {"name": "refused", "annotations": asked}
         about = {"kind": "KVCluster", "namespace": apps.name, "uid": apps.live()["metadata"]["uid"]}
-        message = "kvcluster.dev/recover-from=demo-0 is refused: a quorum answers"
+        message = "{}={} is refused: a quorum answers".format(*next(iter(asked.items())))
         apps.create(
             "Event", "", metadata=metadata, involvedObject=about, reason="RequestRefused", message=message
         )
 
     text = apps.fails("recover --yes", refuse)
     assert "deletes the volumes of demo-1, demo-2" in text
-    assert "Error: the request for demo-0 is refused: a quorum answers" in text
+    assert re.search(r"Error: the request for demo-0/\S+ is refused: a quorum answers", text)
 
 
 @pytest.mark.parametrize(
@@ -257,9 +262,10 @@ def test_requests_depend_on_no_wording(
     apps.report(serves=False, reason="ForeignVolume", message=ADVICE, advice=advice)
 
     def refuse() -> None:
-        assert apps.take_request() == asked
+        request = apps.take_request()
+        assert without_tokens(request) == asked
         about = {"kind": "KVCluster", "namespace": apps.name, "uid": apps.live()["metadata"]["uid"]}
-        metadata = {"name": "refused", "annotations": asked}
+        metadata = {"name": "refused", "annotations": request}
         apps.create(
             "Event", "", metadata=metadata, involvedObject=about, reason="RequestRefused", message="reworded"
         )

@@ -176,14 +176,15 @@ async def test_a_fenced_kvcluster_is_healthy_and_says_where_to_write(start: Star
     await source.put("key", "1")
 
 
-async def test_etcdctl_lifts_the_fence_of_a_kvcluster(start: Start, connect: Connect) -> None:
+async def test_etcdctl_leaves_the_fence_of_a_kvcluster_up(start: Start, connect: Connect) -> None:
     etcdctl = program("etcdctl") or pytest.skip("no etcdctl: `tests/tools/kube/kube build` makes one")
     source = connect(old := start())
-    await Fence(source, 7).put_up("elsewhere")
+    await (fence := Fence(source, 7)).put_up("elsewhere")
     flags = (f"--endpoints={old.endpoints[0]}", "--dial-timeout=60s", "--command-timeout=60s")
-    for command, code in (("endpoint health", 1), ("alarm disarm", 0)):
+    for command in ("endpoint health", "alarm disarm", "put key 0"):
         process = await asyncio.create_subprocess_exec(etcdctl, *flags, *command.split())
-        assert await process.wait() == code
+        assert await process.wait() == 1
+    await fence.lift()
     assert (await source.put("key", "1")).header.revision == 2
 
 

@@ -89,4 +89,4 @@ async def test_the_guide_lets_a_standby_take_over(start: Start, connect: Connect
         old.stop()
         assert "Switched by force at revision 2" in await run(f"{FORCE.strip()} --user root:secret", old, new)
         assert "Switched by force" in await output_of(follower)
-    assert (await target.put("key", "2")).header.revision == 3
+    assert (await target.put("key", "2")).header.revision == 10**9 + 3

@@ -38,8 +38,11 @@ ON_KUBERNETES = (
     "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace -f kvcluster-values.yaml",
     "helm upgrade kvcluster charts/kvcluster -n kvcluster-system -f kvcluster-values.yaml",
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"version": "0.10.0"}}\'',
+    "helm rollback kvcluster -n kvcluster-system",
     "kubectl delete kvcluster demo",
     "helm uninstall kvcluster -n kvcluster-system",
+    # CHANGELOG.md, which tests/kvoperator/test_on_api_server.py runs
+    "kubectl get kvclusters,kvusers,kvsnapshots,statefulsets,pods -A \\",
     # chart-for-a-cluster.md, which tests/system/e2e/test_chart.py runs
     "helm install demo charts/kvstore -f store-values.yaml",
     # production.md, which tests/system/e2e/test_production.py runs

@@ -53,4 +53,4 @@ def create_aged(path: Path, name: str, peer_urls: Mapping[str, Sequence[str]], b
     with DataDirectory(path, Engines()) as directory:
         directory.create(identity, start, fill).close()
     # LevelDB goes on after the highest number that it finds, and pads its numbers to six digits.
-    (next(path.glob("state-*")) / "999996.log").touch()
+    (next(path.rglob("state-*")) / "999996.log").touch()

@@ -24,7 +24,7 @@ from kvnode.transport.handshake import Hello, Purpose, RefusedError, RefusedReas
 from kvtest.fuzz.engine import CORPUS
 from kvtest.fuzz.files import SEGMENT_BYTES, snapshot_of
 from kvtest.fuzz.formats import LOG_START, record
-from kvtest.fuzz.peers import CLUSTER_ID, MEMBER_ID
+from kvtest.fuzz.peers import CLUSTER_ID, MEMBER_ID, WELCOME
 from kvtest.http2_wire import ECHO, LATER, SERIES, STREAM, grpc_head, wire_server
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.state_machine import StateMachine
@@ -78,7 +78,13 @@ def peer_frames() -> list[bytes]:
 
     def hello(purpose: Purpose) -> bytes:
         fields = Hello(
-            purpose=purpose, cluster_id=CLUSTER_ID, from_id=1, to_id=MEMBER_ID, peer_urls=("http://a:2380",)
+            purpose=purpose,
+            cluster_id=CLUSTER_ID,
+            from_id=1,
+            to_id=MEMBER_ID,
+            peer_urls=("http://a:2380",),
+            process_id=7,
+            election_timeout_ms=1000,
         )
         return frame(FrameType.HELLO, fields.encode())
 
@@ -115,7 +121,7 @@ def peer_answers() -> list[bytes]:
     """Answers to the handshake, and to a ping and a call after it."""
     refusals = [RefusedError(reason, "because") for reason in RefusedReason]
     return [
-        frame(FrameType.WELCOME, b""),
+        WELCOME,
         b"".join(frame(FrameType.RESPONSE, RESPONSE_HEAD.pack(number, 0) + b"answer") for number in (1, 2)),
         frame(FrameType.RESPONSE, RESPONSE_HEAD.pack(2, 14) + b"not now"),
         *(frame(FrameType.REFUSED, refusal.encode()) for refusal in refusals),

@@ -11,15 +11,16 @@ from kvnode.status import KvError
 from kvnode.transport import link
 from kvnode.transport.codec import decode_message, encode_message
 from kvnode.transport.connection import PeerConnection
-from kvnode.transport.frames import FrameType, frame
+from kvnode.transport.frames import ABILITIES, FrameType, frame
 from kvnode.transport.handshake import Hello, Purpose
 from kvnode.transport.listener import PeerListener
 from kvtest.fuzz.streams import run, same_in_any_pieces
 from kvtest.http2_wire import FakeTransport, turns
 
-__all__ = ["CLUSTER_ID", "MEMBER_ID", "check_answers", "check_frames"]
+__all__ = ["CLUSTER_ID", "MEMBER_ID", "WELCOME", "check_answers", "check_frames"]
 
 CLUSTER_ID, MEMBER_ID = 0xC1, 0xA
+WELCOME = frame(FrameType.WELCOME, (1).to_bytes(4, "big") + ABILITIES)
 
 
 class _Member:
@@ -114,7 +115,7 @@ async def _calling(pieces: list[bytes], is_welcome: bool) -> Any:
         )
         await turns(2)
         if is_welcome:
-            transport.protocol.data_received(frame(FrameType.WELCOME, b""))
+            transport.protocol.data_received(WELCOME)
             await turns()
             assert peer.is_connected
         call = asyncio.create_task(peer.call("method", b"", 60))
