@@ -2,10 +2,12 @@
 
 import pytest
 from kvoperator.clients.kube import CLUSTERS, PODS, SERVICES
-from kvoperator.model.names import LABEL_SERVING
+from kvoperator.manifests.archiver import Archiver
+from kvoperator.model.names import LABEL_SERVING, headless_name
 from kvtest.operator import advice
 from kvtest.operator.archiver import POD
 from kvtest.operator.mistakes import settled, turns
+from kvtest.operator.specs import settled_spec
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 BACKUP = {"schedule": "@daily", "target": {"s3": {"bucket": "backups"}}}
@@ -121,3 +123,13 @@ async def test_a_serving_cluster_that_finds_another_archive_goes_on_serving():
     await turns(world, 5)
     assert is_open(world)
     assert ready(world) == ("True", "PredecessorArchive")
+
+
+@pytest.mark.parametrize("replicas", [1, 3, 5])
+def test_the_archiver_needs_no_open_service(replicas):
+    spec = settled_spec({"replicas": replicas, "backup": BACKUP})
+    names = {"cluster": "demo", "namespace": "apps", "uid": "uid", "image": "operator"}
+    archiver = Archiver(**names, cluster_id=1, spec=spec, backup=spec.backup)
+    pod = archiver.stateful_set(replicas=1, secrets_hash="", last_proof="")["spec"]["template"]["spec"]
+    flags = dict(arg.partition("=")[::2] for arg in pod["containers"][0]["args"])
+    assert flags["--endpoint"].startswith(f"http://demo-0.{headless_name('demo')}.")
