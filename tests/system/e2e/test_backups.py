@@ -10,6 +10,7 @@ from typing import Any
 import boto3
 import pytest
 import yaml
+from kvnode.mvcc.revision import REVISION_MARGIN
 from kvtest.documents import blocks
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually, run
@@ -160,7 +161,7 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
     keys, newest_s = listing[::2], float(listing[-1])
     assert keys == [f"/{number:09}" for number in range(len(keys))]
     assert len(keys) > count
-    assert result["revision"] > restore["bumpRevision"] + shown["lastSuccessRevision"]
+    assert result["revision"] > REVISION_MARGIN + shown["lastSuccessRevision"]
     lost = f"lost {max(written - len(keys), 0)} of {written} writes, {max(last_s - newest_s, 0):.1f} s"
     with timeline.step("... applied without bootstrap, and backed up") as notes:
         notes.append(lost)
