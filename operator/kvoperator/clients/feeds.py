@@ -16,7 +16,7 @@ from typing import Final
 
 from kvnode.backoff import Backoff
 
-from kvoperator.clients.intake import size_of, whole
+from kvoperator.clients.intake import IDENTITY, size_of, whole
 from kvoperator.clients.kube import (
     CLAIMS,
     NAMESPACES,
@@ -49,7 +49,6 @@ limit."""
 _REMEMBERED_DELETIONS: Final = 1000
 """How many deleted uids a feed remembers: far more than the operator deletes while a watch lags."""
 
-_IDENTITY: Final = ("namespace", "name", "uid", "resourceVersion")
 _MAX_SECRET_BYTES: Final = 64 << 10
 """Larger Secrets aren't kept. Any team can put the operator's label on its own."""
 
@@ -392,13 +391,13 @@ def _trim(obj: Manifest) -> Manifest:
     if kind == NAMESPACES.kind and EXCESS not in obj:
         return {
             "kind": kind,
-            "metadata": {key: metadata[key] for key in (*_IDENTITY, "labels") if key in metadata},
+            "metadata": {key: metadata[key] for key in (*IDENTITY, "labels") if key in metadata},
         }
     if kind == SECRETS.kind and size_of(obj) > _MAX_SECRET_BYTES:
-        return {"metadata": {key: metadata[key] for key in (*_IDENTITY, "labels")}, "hash": hash(repr(obj))}
+        return {"metadata": {key: metadata[key] for key in (*IDENTITY, "labels")}, "hash": hash(repr(obj))}
     if kind == CLAIMS.kind and not has_labels(obj, OPERATED_LABELS):
         # Other programs may have tens of thousands of claims. It is enough to know that they exist.
-        return {"metadata": {key: obj["metadata"][key] for key in _IDENTITY}}
+        return {"metadata": {key: obj["metadata"][key] for key in IDENTITY}}
     return obj
 
 

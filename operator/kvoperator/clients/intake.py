@@ -22,7 +22,7 @@ from kvoperator.model import names
 from kvoperator.model.network import summarized
 from kvoperator.model.reading import EXCESS
 
-__all__ = ["admit", "size_of", "whole"]
+__all__ = ["IDENTITY", "admit", "size_of", "whole"]
 
 logger = logging.getLogger(__name__)
 
@@ -41,8 +41,8 @@ _MAX_MESSAGE: Final = 1024
 _MAX_ENTRIES: Final = 100
 """Of each list or map in metadata that is too large."""
 
-_IDENTITY: Final = ("namespace", "name", "uid", "resourceVersion")
-_SCALARS: Final = (*_IDENTITY, "generation", "creationTimestamp", "deletionTimestamp")
+IDENTITY: Final = ("namespace", "name", "uid", "resourceVersion")
+_SCALARS: Final = (*IDENTITY, "generation", "creationTimestamp", "deletionTimestamp")
 _OUR_PREFIXES: Final = (f"{names.GROUP}/", "app.kubernetes.io/")
 
 
@@ -60,7 +60,7 @@ def admit(obj: _Object) -> _Object:
     _log(obj, requirement)
     return {
         "kind": kind,
-        "metadata": {**_only(metadata, *_IDENTITY), "labels": _ours(metadata.get("labels"))},
+        "metadata": {**_only(metadata, *IDENTITY), "labels": _ours(metadata.get("labels"))},
         EXCESS: requirement,
     }
 
@@ -177,7 +177,7 @@ def _of_event(event: _Object, metadata: _Object) -> _Object:
     return {
         **_only(event, "kind", "firstTimestamp", "lastTimestamp", "eventTime", "series"),
         **{key: (event.get(key) or "")[:_MAX_MESSAGE] for key in ("type", "reason", "message")},
-        "metadata": _only(metadata, *_IDENTITY),
+        "metadata": _only(metadata, *IDENTITY),
         "involvedObject": {"uid": event.get("involvedObject", {}).get("uid", "")[:_MAX_MESSAGE]},
     }
 

@@ -9,8 +9,10 @@ import re
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from typing import Any, Final
 
-__all__ = ["MAX_DEPTH", "TOO_DEEP", "read_list", "read_objects"]
+__all__ = ["CHUNK_BYTES", "MAX_DEPTH", "TOO_DEEP", "read_list", "read_objects"]
 
+CHUNK_BYTES: Final = 64 << 10
+"""How much of an answer to read at a time."""
 MAX_DEPTH: Final = 64
 """Kubernetes' own types have about 15 levels."""
 TOO_DEEP: Final = "kvcluster.dev/too-deep"

@@ -21,7 +21,7 @@ from kubernetes.aio.client import ApiClient
 from kubernetes.aio.config import ConfigException
 
 from kvoperator.clients.intake import admit, whole
-from kvoperator.clients.json_stream import read_list, read_objects
+from kvoperator.clients.json_stream import CHUNK_BYTES, read_list, read_objects
 from kvoperator.clients.login import Configuration
 from kvoperator.clients.scope import check_read, check_write
 from kvoperator.errors import (
@@ -79,7 +79,6 @@ _CONNECTIONS: Final = 8
 """Connections for requests. asyncio keeps a buffer of 256 KiB for each."""
 _PAGE: Final = 500
 """Objects in one answer to a list."""
-_CHUNK_BYTES: Final = 64 << 10
 _WATCH_S: Final = (300, 600)
 """The API server ends each watch after a random time in this range, so that its replicas share the load."""
 _SILENCE_S: Final = 90.0
@@ -456,7 +455,7 @@ class KubeClient:
 @contextmanager
 def _body_of(response: aiohttp.ClientResponse, request: str) -> Iterator[AsyncIterator[bytes]]:
     try:
-        yield response.content.iter_chunked(_CHUNK_BYTES)
+        yield response.content.iter_chunked(CHUNK_BYTES)
     except (aiohttp.ClientError, HttpProcessingError, TimeoutError, OSError, ValueError) as error:
         raise KubeUnavailableError(f"{request}: {type(error).__name__}: {error}", code=0) from error
     finally:

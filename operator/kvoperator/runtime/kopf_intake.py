@@ -2,17 +2,15 @@
 
 import json
 from collections.abc import AsyncIterator
-from typing import Any, Final, cast
+from typing import Any, cast
 
 import aiohttp
 from aiohttp.connector import Connection
 
 from kvoperator.clients.intake import admit
-from kvoperator.clients.json_stream import read_list, read_objects
+from kvoperator.clients.json_stream import CHUNK_BYTES, read_list, read_objects
 
 __all__ = ["AdmittedResponse"]
-
-_CHUNK_BYTES: Final = 64 << 10
 
 
 class AdmittedResponse(aiohttp.ClientResponse):
@@ -27,7 +25,7 @@ class AdmittedResponse(aiohttp.ClientResponse):
     async def json(self, **options: Any) -> Any:
         # Discovery has shorter paths than /apis/GROUP/VERSION/TYPE.
         if self.ok and len(self.url.path.partition("/apis/")[2].split("/")) > 2:
-            return await read_list(self.content.iter_chunked(_CHUNK_BYTES), admit)
+            return await read_list(self.content.iter_chunked(CHUNK_BYTES), admit)
         return await super().json(**options)
 
 
@@ -39,5 +37,5 @@ class _Events:
         return getattr(self._content, name)
 
     async def iter_chunked(self, _size: int) -> AsyncIterator[bytes]:
-        async for event in read_objects(self._content.iter_chunked(_CHUNK_BYTES)):
+        async for event in read_objects(self._content.iter_chunked(CHUNK_BYTES)):
             yield json.dumps({**event, "object": admit(event.get("object") or {})}).encode() + b"\n"
