@@ -22,7 +22,7 @@ def arguments_of(
     """
     if not (names := list(aliases)):
         return {}
-    # A dataclass has no configuration of its own, and gets its aliases from the model around it.
+    # A dataclass has no configuration, so its aliases come from the enclosing model.
     config = {"arbitrary_types_allowed": True, "alias_generator": lambda name: aliases.get(name, name)}
     adapter = import_module("pydantic").TypeAdapter(list[cls], config=config)
 

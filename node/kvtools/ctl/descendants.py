@@ -39,7 +39,7 @@ class Descendants:
 
     def _has_variable(self, pid: int) -> bool:
         with suppress(OSError):
-            # A daemon has a session of its own, and is meant to outlive the command.
+            # A daemon runs in its own session, and is meant to outlive the command.
             is_ours = os.getsid(pid) == os.getsid(0)
             return is_ours and self._variable in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
         return False

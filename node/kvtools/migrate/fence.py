@@ -5,7 +5,7 @@ kinds:
 
 - A kvcluster whose members all support fences (feature level 2) stores the owner itself, and stays healthy.
 - etcd gets a CORRUPT alarm with the owner as its member ID.  NOSPACE would allow deletions and expiries.
-- A kvcluster below that level, or behind a proxy that hides the Follow service, gets an alarm too.  But it
+- A kvcluster below that level, or behind a proxy that hides the Follow service, also gets an alarm, but it
   stores any alarm that a client raises under member ID 0, like a real alarm.  So the switch first grants a
   lease whose ID names the switch: its claim.  During the alarm no lease can begin or end, and the lowest
   claim owns the alarm.  A source that is out of space grants no leases, so there the claim is an additional

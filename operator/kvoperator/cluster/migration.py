@@ -1,4 +1,4 @@
-"""Rewrites the objects that the release 0.10.0 has left, so that no other code has to know their form.
+"""Rewrites the objects that release 0.10.0 stored, so that no other code has to know their form.
 
 That release stored KVClusters and KVSnapshots as v1alpha1, accepted that version's field names, and kept the
 defaults of 0.1.0 for the clusters that 0.1.0 had created.

@@ -183,7 +183,7 @@ class _Pass:
         return min(delays_s)
 
     async def _take_over(self) -> float | None:
-        """Check what another operator may have left. Return a delay if the pass must end here."""
+        """Check and migrate a cluster from an earlier release. Return a delay if the pass must end here."""
         tools, history = self._tools, self._history
         if problem := await why_below_floor(tools, self._cluster, history):
             await self._executor(SERIAL).warn_once(Reason.VERSION_TOO_OLD, problem)

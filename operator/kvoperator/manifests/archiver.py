@@ -204,7 +204,7 @@ class Archiver:
         """The URLs of the first three members and of the Service.
 
         The archiver picks a Raft follower to keep load off the leader, and three members always include one.
-        The Service alone won't do: that of a new cluster opens only after the archiver's first report.
+        The Service alone is not enough: a new cluster's Service opens only after the archiver's first report.
         """
         has_tls = self.spec.has_tls
         ordinals = range(3 if self.spec.replicas >= 3 else 1)

@@ -222,7 +222,7 @@ def _wrapped(text: str, *, first: str = "", indent: int = 0) -> list[str]:
 
 
 def _command_lines(command: str) -> Iterator[str]:
-    """A command on lines of its own, so that it can be copied."""
+    """Wrap a command so that it can be copied and pasted."""
     line = "   "
     for word in re.findall(r"(?:'[^']*'|\S)+", command):
         if len(line) + len(word) + 3 > WIDTH and line.strip():

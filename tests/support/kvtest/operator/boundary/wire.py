@@ -25,7 +25,7 @@ def deep(levels):
 
 
 def wide(count):
-    """Stands for a list of so many empty objects."""
+    """A placeholder for a list of ``count`` empty objects."""
     return f"@wide {count}@"
 
 
