@@ -87,17 +87,20 @@ def test_restored_members_form_one_new_cluster(file: Path, tmp_path: Path) -> No
         bump_revision=1000,
         is_marked_compacted=True,
     )
-    done = call_kvctl(
-        [],
-        *restore_args(file, tmp_path / "b", name="b", initial_advertise_peer_urls="http://h2:2380"),
-        "-w",
-        "json",
-    )
-    assert done.code == 0, done.error_text
-    second = json.loads(done.stdout)
-    assert first.revision == 1042
-    assert second["revision"] == 42
+
+    def restore_second(folder, *flags):
+        args = restore_args(file, tmp_path / folder, name="b", initial_advertise_peer_urls="http://h2:2380")
+        done = call_kvctl([], *args, *flags, "-w", "json")
+        assert done.code == 0, done.error_text
+        return json.loads(done.stdout)
+
+    second = restore_second("b", "--bump-revision=1000", "--mark-compacted")
+    assert first.revision == second["revision"] == 1042
     assert second["clusterID"] == first.cluster_id != 0xC1
+    # A member with other revisions must not be able to join them.
+    unbumped = restore_second("c")
+    assert unbumped["revision"] == 42
+    assert unbumped["clusterID"] != first.cluster_id
     assert len({first.member_id, second["memberID"], 0xA1}) == 3
     assert (tmp_path / "a" / "member/snap/kvnode/identity.json").is_file()
 
