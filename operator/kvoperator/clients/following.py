@@ -1,4 +1,4 @@
-"""Asks a standby's members how far they are behind their source, and requests the promotion (switch)."""
+"""Asks a standby's members how far behind they are, requests the promotion (switch), and fences a source."""
 
 import asyncio
 import secrets
@@ -13,6 +13,7 @@ from kvclient.aio import Client
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 
 from kvoperator.errors import MemberError, MemberRefusedError
+from kvoperator.model.fence import OwnFence, own_fence_in
 from kvoperator.model.follow import FollowReport, Stage
 
 __all__ = ["FollowingApi", "following_of"]
@@ -36,6 +37,10 @@ class FollowingApi(Protocol):
     async def withdraw_switch(self, switch_id: int, why: str) -> None: ...
 
     async def force_switch(self) -> None: ...
+
+    async def set_fence(self, fence: OwnFence | None) -> None:
+        """Stop the cluster's writes, or with None take them again. A standby's fence stays as it is."""
+        ...
 
 
 @asynccontextmanager
@@ -96,3 +101,14 @@ class _Following:
 
     async def force_switch(self) -> None:
         await control.force_switch(self._client)
+
+    async def set_fence(self, fence: OwnFence | None) -> None:
+        state = (await control.status(self._client)).state
+        if fence and not state.fenced_by:
+            # Members refuse the ID of the last fence that was lifted.
+            owner = _OPERATOR_ID_PREFIX << 32 | secrets.randbits(32)
+            request = FollowRequest(step=FollowRequest.STOP_WRITES, switch_id=owner, text=fence.text)
+            await control.step(self._client, request)
+        elif not fence and own_fence_in(state.replaced_by):
+            request = FollowRequest(step=FollowRequest.RESUME_WRITES, switch_id=state.fenced_by)
+            await control.step(self._client, request)

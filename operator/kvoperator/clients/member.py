@@ -43,6 +43,7 @@ from kvoperator.clients.member_logins import MemberLogins
 from kvoperator.clients.pod_http import ask_pod
 from kvoperator.clients.tls import client_config, client_context
 from kvoperator.errors import MemberError, MemberNotReadyError, MemberRefusedError
+from kvoperator.model.fence import own_fence_in
 from kvoperator.model.observed import Ailment, ClusterId, MemberId, Membership, MemberStatus, MemberView
 from kvoperator.model.upgrade import Release
 
@@ -116,6 +117,7 @@ def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
         last_skip_s=answer.lastSkipTime,
         is_out_of_space=any("alarm:NOSPACE" in error for error in answer.errors),
         is_fenced=any(ReasonCode.SWITCHED.numbers_in(error) is not None for error in answer.errors),
+        own_fence=own_fence_in(" ".join(answer.errors)),
         has_corrupt_alarm=any("memberID:0 alarm:CORRUPT" in error for error in answer.errors),
     )
 

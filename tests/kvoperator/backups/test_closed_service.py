@@ -39,6 +39,7 @@ async def follow_advice_to_keep_it(world):
     advice.run(world, advice.remedies(world)[-1])
     await turns(world, 10)
     assert is_open(world)
+    assert not world.cluster.own_fence
     assert ready(world)[0] == "True"
 
 
@@ -54,7 +55,21 @@ async def test_a_source_that_returns_after_a_forced_switch_is_closed_until_its_o
         await turns(world, 1)
         assert not is_open(world)
     assert ready(world) == ("False", "Superseded")
+    assert f"{NAMESPACE}/standby" in world.cluster.own_fence.text
+    world.cluster.own_fence = None  # kvctl alarm disarm --fence
+    await turns(world, 3)
+    assert world.cluster.own_fence
     await follow_advice_to_keep_it(world)
+
+
+async def test_deleting_the_standby_of_an_unannounced_drill_lets_the_source_write_again():
+    world = await settled(1)
+    promote_standby(world, NAMESPACE)
+    await turns(world, 5)
+    assert world.cluster.own_fence
+    world.kube.mark_deleted(CLUSTERS, world.kube.find(CLUSTERS, NAMESPACE, "standby"))
+    await turns(world, 5)
+    assert (is_open(world), world.cluster.own_fence, ready(world)) == (True, None, ("True", "AllGood"))
 
 
 async def test_a_standby_of_another_team_only_causes_a_warning():
@@ -62,6 +77,7 @@ async def test_a_standby_of_another_team_only_causes_a_warning():
     promote_standby(world, "elsewhere")
     await turns(world, 5)
     assert is_open(world)
+    assert not world.cluster.own_fence
     assert ready(world) == ("True", "Superseded")
 
 
@@ -74,6 +90,7 @@ async def test_a_drill_whose_standby_is_ignored_beforehand_never_closes_the_sour
     for _ in range(5):
         await turns(world, 1)
         assert is_open(world)
+        assert not world.cluster.own_fence
 
 
 async def test_a_cluster_that_was_restored_elsewhere_stays_closed_without_its_archiver():
@@ -87,9 +104,30 @@ async def test_a_cluster_that_was_restored_elsewhere_stays_closed_without_its_ar
     for _ in range(6):
         await turns(world, 1)
         assert not is_open(world)
+    assert world.cluster.own_fence
     advice.run(world, remedy)
     await turns(world, 5)
     assert is_open(world)
+    assert not world.cluster.own_fence
+
+
+@pytest.mark.parametrize("report", [None, {"errors": {"survey": "the bucket doesn't answer"}}])
+async def test_a_replaced_cluster_wakes_up_fenced_although_its_archiver_knows_nothing(report):
+    world = await settled(1, backup=BACKUP)
+    world.archiver.overrides = {"successors": ["c0ffee"]}
+    await turns(world, 5)
+    world.change_spec({"hibernated": True})
+    await turns(world, 20)
+    assert not world.processes
+    world.archiver.is_reachable, world.archiver.overrides = report is not None, report or {}
+    world.change_spec({"hibernated": False})
+    for _ in range(30):
+        await turns(world, 1)
+        assert world.cluster.own_fence
+    assert (is_open(world), ready(world)) == (False, ("False", "Superseded"))
+    advice.run(world, next(one for one in advice.remedies(world) if "c0ffee" in one["command"]))
+    await turns(world, 5)
+    assert (is_open(world), world.cluster.own_fence) == (True, None)
 
 
 @pytest.mark.parametrize("is_restored", [False, True])

@@ -4,9 +4,11 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from kvclient import KvClientError
 from kvclient.aio import Client
 from kvoperator.clients.member import MemberClient
 from kvoperator.errors import MemberRefusedError
+from kvoperator.model.fence import OwnFence
 from kvoperator.model.follow import FollowReport, Stage
 from kvtest.following import eventually, following
 from kvtest.processes import ClusterProcesses
@@ -62,6 +64,30 @@ async def test_a_switch_is_asked_for_withdrawn_and_made(tmp_path: Path) -> None:
                 return any(status.is_fenced for status in seen.statuses.values())
 
             await eventually(is_fenced, "the operator sees the source's fence")
+            async with MemberClient().following(old.endpoints) as api:
+                await api.set_fence(None)
+            seen = (await MemberClient().observe({0: old.endpoints[0]})).statuses[0]
+            assert (seen.is_fenced, seen.own_fence) == (True, None), "a standby's fence is not the operator's"
+
+
+@pytest.mark.slow
+async def test_the_operators_fence_stops_an_open_connection_until_it_is_lifted(tmp_path: Path) -> None:
+    fence = OwnFence("standby", ("apps/standby",))
+
+    async def set_fence(wanted: OwnFence | None) -> None:
+        for _ in range(2):
+            async with MemberClient().following(old.endpoints) as api:
+                await api.set_fence(wanted)
+        assert (await MemberClient().observe({0: old.endpoints[0]})).statuses[0].own_fence == wanted
+
+    with ClusterProcesses(tmp_path, size=1) as old:
+        async with Client(old.endpoints, timeout_s=DEADLINE_S) as client:
+            for _ in range(2):
+                await client.put("key", "taken")
+                await set_fence(fence)
+                with pytest.raises(KvClientError, match="apps/standby"):
+                    await client.put("key", "lost")
+                await set_fence(None)
 
 
 @pytest.mark.slow

@@ -12,7 +12,9 @@ from typing import Final
 from kvoperator.base.kind import Tools
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, SERVICES, STATEFUL_SETS
-from kvoperator.cluster.lanes.backup.others import archive_conditions, sole_writer_conditions
+from kvoperator.cluster.act import healthy_endpoints
+from kvoperator.cluster.lanes.backup.fence import SetFence, fence_changes
+from kvoperator.cluster.lanes.backup.others import archive_conditions, sole_writer_conditions, successors_of
 from kvoperator.cluster.lanes.backup.plan import (
     Action,
     Apply,
@@ -40,16 +42,19 @@ _POLL_INTERVAL_S: Final = 2.0
 """Used while the archiver starts or takes a requested snapshot. No watch reports its progress."""
 
 
-async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
+async def _propose(context: Context, tools: Tools) -> Proposal[Action | SetFence]:
     observed, backup = context.observed, context.spec.backup
     old_condition = observed.status.condition(ConditionType.BACKUP_READY)
     if backup is None and old_condition is None and not await _has_archiver(context, tools):
-        return Proposal(conditions=sole_writer_conditions(context, None), sections={"backup": None})
+        writer_conditions = sole_writer_conditions(context, None)
+        fencing = tuple(fence_changes(context, (), writer_conditions))
+        return Proposal(changes=fencing, conditions=writer_conditions, sections={"backup": None})
     if old_condition is not None and old_condition.status == ConditionStatus.FALSE:
         tools.cache.forget_secrets(observed.namespace)  # the user may be correcting a Secret
     live = await _observe(context, tools)
-    planned_changes = tuple(changes(context, live))
     writer_conditions = sole_writer_conditions(context, live.report)
+    fencing = tuple(fence_changes(context, successors_of(context, live.report), writer_conditions))
+    planned_changes = tuple(changes(context, live))
     if backup is None:
         tools.metrics.backups.show(observed.namespace, observed.name, {})  # removes the metrics
         # The condition reminds the next pass to look for the archiver's objects.
@@ -57,7 +62,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
             ConditionType.BACKUP_READY, ConditionStatus.UNKNOWN, Reason.PENDING, "stopping"
         )
         return Proposal(
-            changes=planned_changes,
+            changes=(*fencing, *planned_changes),
             conditions=(stopping_condition, *writer_conditions) if planned_changes else writer_conditions,
             sections={"backup": None},
         )
@@ -69,7 +74,7 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action]:
     status = summary.condition.status
     is_busy = status == ConditionStatus.UNKNOWN or (status == ConditionStatus.TRUE and is_snapshot_requested)
     return Proposal(
-        changes=planned_changes,
+        changes=(*fencing, *planned_changes),
         conditions=(summary.condition, *writer_conditions, *archive_conditions(context, live.report)),
         sections={"backup": summary.status or None},
         requeue_after_s=_POLL_INTERVAL_S if is_busy or planned_changes else inf,
@@ -135,7 +140,12 @@ async def _secrets_hash(archiver: Archiver, tools: Tools) -> str:
     return short_hash(parts)
 
 
-async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event]:
+async def _act(action: Action | SetFence, context: Context, tools: Tools) -> Sequence[Event]:
+    if isinstance(action, SetFence):
+        members = await tools.connect(context.observed.namespace, context.spec)
+        async with members.following(healthy_endpoints(context)) as following:
+            await following.set_fence(action.fence)
+        return []
     if isinstance(action, Apply | Delete):
         await apply_or_delete(action, context, tools)
     else:
@@ -144,7 +154,7 @@ async def _act(action: Action, context: Context, tools: Tools) -> Sequence[Event
     return []
 
 
-LANE: Final[Lane[Action]] = Lane(
+LANE: Final[Lane[Action | SetFence]] = Lane(
     propose_live=_propose,
     act=_act,
     conditions=(ConditionType.BACKUP_READY, ConditionType.ARCHIVE_CONTINUED, ConditionType.SOLE_WRITER),

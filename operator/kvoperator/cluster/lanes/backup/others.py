@@ -6,6 +6,7 @@ either one keeps clients out; see `facts.closure`.
 """
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.closure import awaits_archives
@@ -17,16 +18,14 @@ from kvoperator.model.conditions import Condition, ConditionStatus, ConditionTyp
 from kvoperator.model.names import ANNOTATION_IGNORED_STANDBYS
 from kvoperator.model.standbys import ignored_standbys
 
-__all__ = ["archive_conditions", "sole_writer_conditions"]
+__all__ = ["archive_conditions", "sole_writer_conditions", "successors_of"]
 
 
 def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
     """The condition ArchiveContinued. It stays False until an archiver clears it, or a restore begins."""
     observed = context.observed
     is_closed = awaits_archives(observed) or _may_replace_lost_cluster(context)
-    # A failing archiver may not have seen the other archives.
-    is_unsure = report is not None and report.errors.keys() - {PROOF_JOB} and not report.other_archives
-    if report is None or not report.location or (is_closed and is_unsure):
+    if report is None or not report.location or (is_closed and _is_unsure(report)):
         if is_closed:
             message = "the client Service stays closed until the archiver has looked for earlier archives"
             return (
@@ -51,6 +50,11 @@ def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple
     return (context.condition(ConditionType.ARCHIVE_CONTINUED, False, *_closing(diagnosis, is_closed)),)
 
 
+def _is_unsure(report: ArchiverReport) -> bool:
+    """A failing archiver may not have seen the other archives."""
+    return bool(report.errors.keys() - {PROOF_JOB}) and not (report.other_archives or report.successors)
+
+
 def _may_replace_lost_cluster(context: Context) -> bool:
     """Whether the cluster is new, and nothing has looked into its backup target. autoRestore would have."""
     spec, observed = context.spec, context.observed
@@ -68,16 +72,31 @@ def _remedy_to_ignore(context: Context, purpose: str, archives: Iterable[str]) -
     return by_patch(context.observed, purpose, {"backup": {"ignoredArchives": [*ignored, *archives]}})
 
 
+def successors_of(context: Context, report: ArchiverReport | None) -> list[str]:
+    """The archives of the clusters that were restored in this one's place.
+
+    Until the archiver reports, as after a hibernation, the fence remembers them.
+    """
+    backup, fence = context.spec.backup, context.observed.own_fence
+    if report and report.location and not _is_unsure(report):
+        return list(report.successors)
+    if backup and fence and fence.evidence == "archive":
+        return [name for name in fence.successors if name not in backup.ignored_archives]
+    return []
+
+
 def sole_writer_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
     """The condition SoleWriter. A person must choose which cluster's writes count."""
     observed = context.observed
     kind = ConditionType.SOLE_WRITER
     has_alarm = any(status.has_corrupt_alarm for status in observed.statuses.values())
-    if context.mode is Mode.HIBERNATED or observed.is_fenced or has_alarm:  # it takes no writes
+    if context.mode is Mode.HIBERNATED or observed.is_switched or has_alarm:  # it takes no writes
         return ()
-    report = report or ArchiverReport()
+    report = replace(report or ArchiverReport(), successors=successors_of(context, report))
     old_conditions = tuple(condition for condition in observed.status.conditions if condition.type == kind)
     is_unknown = context.spec.backup is not None and not report.location
+    if observed.own_fence:
+        old_conditions = ()  # the fence remembers the evidence
     if is_unknown and any(old.reason == Reason.SERVICE_CLOSED for old in old_conditions):
         # Without an archiver, only the command that ignores an archive opens the Service.
         is_ignored = context.spec.backup and context.spec.backup.ignored_archives

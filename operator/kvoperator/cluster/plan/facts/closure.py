@@ -4,7 +4,7 @@ from kvoperator.cluster.plan.facts.access import awaits_users
 from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.observed import Observed
 
-__all__ = ["awaits_archives", "is_replaced", "must_close_service"]
+__all__ = ["awaits_archives", "is_replaced", "must_close_service", "replacing_standbys"]
 
 
 def must_close_service(observed: Observed) -> bool:
@@ -22,13 +22,20 @@ def is_replaced(observed: Observed) -> bool:
     That is a standby in its own namespace, or an archive in its own folder. Anybody else could claim to have
     replaced it, so other evidence only gives a warning.
     """
-    reason = observed.status.reason(ConditionType.SOLE_WRITER)
-    if reason == Reason.SERVICE_CLOSED:
-        return True
-    # After a forced switch, close the Service before the members are back to say whether they take writes.
-    return not observed.is_fenced and any(
-        (takeover.was_forced or reason == Reason.SUPERSEDED)
+    is_restored_elsewhere = observed.status.reason(ConditionType.SOLE_WRITER) == Reason.SERVICE_CLOSED
+    return is_restored_elsewhere or bool(replacing_standbys(observed))
+
+
+def replacing_standbys(observed: Observed) -> tuple[str, ...]:
+    """The standbys in the cluster's namespace that have taken over, and whose switch doesn't fence it."""
+    if observed.is_switched:
+        return ()
+    is_unswitched = observed.own_fence or observed.status.reason(ConditionType.SOLE_WRITER)
+    return tuple(
+        takeover.standby
+        for takeover in observed.takeovers
+        # After a forced switch, don't wait for the members to say whether they take writes.
+        if (takeover.was_forced or is_unswitched)
         and takeover.source_id == observed.status.cluster_id
         and takeover.standby.startswith(f"{observed.namespace}/")
-        for takeover in observed.takeovers
     )

@@ -254,7 +254,7 @@ def _degraded(context: Context, decision: Decision, overdue_operation: Operation
 
 
 def _refused_writes(observed: Observed) -> Diagnosis | None:
-    if observed.is_fenced:
+    if observed.is_switched:
         message = (
             "writes are refused, because a standby has taken over or is doing so. Reads get old data. "
             "`kvctl migrate status` names the standby"
