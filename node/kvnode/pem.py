@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 __all__ = [
     "CERTIFICATE_LABELS",
+    "MAX_SIGNATURE_CHECKS",
     "blocks",
     "certificates_in",
     "keys_in",
@@ -17,6 +18,8 @@ __all__ = [
     "plain_key",
 ]
 
+#: One check of a certificate's signature can take 15 ms, so a search for issuers makes no more than these.
+MAX_SIGNATURE_CHECKS = 32
 #: A block starts a line, so one that is commented out doesn't count.
 _BLOCK = re.compile(r"^-----BEGIN ([A-Z0-9 ]+)-----([^-]*(?:-(?!----)[^-]*)*)-----END \1-----", re.M)
 CERTIFICATE_LABELS = ("CERTIFICATE", "X509 CERTIFICATE", "TRUSTED CERTIFICATE")
@@ -67,9 +70,8 @@ def needs_password(content: bytes) -> bool:
 
 
 def _text(content: bytes) -> str:
-    text = content.decode(errors="replace").replace(
-        "\ufeff", ""
-    )  # Joined files have several byte order marks.
+    # Joined files have several byte order marks.
+    text = content.decode(errors="replace").replace("\ufeff", "")
     return re.sub(r"(?m)^[ \t]*#.*", "", text)
 
 

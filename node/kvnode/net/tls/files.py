@@ -20,9 +20,6 @@ __all__ = [
     "trusts_any",
 ]
 
-#: If more pairs of CAs fit by their names, checking all would take long, so one is assumed to fit.
-_MAX_SIGNATURES = 32
-
 #: Modification time, size and inode of each file.  It changes when a file is replaced.
 Stamp = tuple[tuple[int, int, int], ...]
 
@@ -96,7 +93,8 @@ def trusts_any(trusted: bytes, others: bytes) -> bool:
     by_subject = _by_name(ours, "subject")
     issued = _by_name(theirs, "issuer")
     pairs = [(ca, other) for name in issued for other in issued[name] for ca in by_subject.get(name, ())]
-    return len(pairs) > _MAX_SIGNATURES or any(has_issued(ca, other) for ca, other in pairs)
+    # If too many pairs fit by their names, one is assumed to fit by its signature too.
+    return len(pairs) > pem.MAX_SIGNATURE_CHECKS or any(has_issued(ca, other) for ca, other in pairs)
 
 
 def _by_name(certificates: Iterable[bytes], field: str) -> dict[object, list[bytes]]:

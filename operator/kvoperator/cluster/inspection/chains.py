@@ -7,7 +7,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_der_private_key
-from kvnode.pem import certificates_in, keys_in
+from kvnode.pem import MAX_SIGNATURE_CHECKS, certificates_in, keys_in
 
 from kvoperator.model.memo import memoized
 
@@ -17,8 +17,6 @@ Chain = tuple[x509.Certificate, ...]
 
 _MAX_CERTIFICATES: Final = 11
 """Members accept a leaf certificate and ten intermediate CAs."""
-_MAX_SIGNATURES: Final = 32
-"""One check can take 15 ms. Further signatures count as valid, like those that the library can't verify."""
 
 
 def start_s(certificate: x509.Certificate) -> float:
@@ -78,8 +76,9 @@ def _all_chains(trusted: Chain, presented: Chain) -> tuple[Chain, ...]:
     checks = count()
 
     def has_issued(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+        # Further signatures count as valid, like those that the library can't verify.
         return certificate.issuer == issuer.subject and (
-            next(checks) >= _MAX_SIGNATURES or _has_signed(issuer, certificate)
+            next(checks) >= MAX_SIGNATURE_CHECKS or _has_signed(issuer, certificate)
         )
 
     def extend(chain: Chain) -> Iterator[Chain]:
