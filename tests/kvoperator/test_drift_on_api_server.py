@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 import yaml
-from kvoperator.clients.kube import KubeClient, resource_of
+from kvoperator.clients.kube import resource_of
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.manifests.metadata import drift
 from kvtest.operator.apiserver import ApiServer

@@ -9,7 +9,8 @@ import pytest
 from aiohttp import web
 from kubernetes.aio.config import incluster_config
 from kvoperator.clients import login
-from kvoperator.clients.kube import CLUSTERS, KubeClient
+from kvoperator.clients.kube import CLUSTERS
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import LoginError, authorized_session, log_in
 from kvoperator.errors import KubeUnavailableError
 from kvtest.ports import free_port

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
-from kvoperator.clients.kube import KubeClient
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvtest.operator.admin import Administrator, recover
 from kvtest.operator.apiserver import ApiServer, running_controllers

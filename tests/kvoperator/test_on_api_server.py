@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kvoperator.clients.kube import CLAIMS, CLUSTERS, LEASES, KubeClient
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, LEASES
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.errors import KubeConflictError, KubeRefusedError, LeadershipLostError
 from kvoperator.manifests.credentials import content_of

@@ -6,7 +6,8 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 import pytest
-from kvoperator.clients.kube import PODS, STATEFUL_SETS, KubeClient
+from kvoperator.clients.kube import PODS, STATEFUL_SETS
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.clients.warning_events import WarningReader
 from kvoperator.cluster.observe import observe_objects

@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
-from kvoperator.clients import kube as kube_module
+from kvoperator.clients import kube_http
 from kvoperator.clients.feeds import WatchedFeed
-from kvoperator.clients.kube import CLUSTERS, KubeClient
+from kvoperator.clients.kube import CLUSTERS
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import Configuration
 from kvoperator.errors import KubeError
 
@@ -39,9 +40,9 @@ async def test_a_watch_is_resumed_only_if_it_ended_on_time(end: str, monkeypatch
         return response
 
     if end == "silent":
-        monkeypatch.setattr(kube_module, "_SILENCE_S", 0.1)
+        monkeypatch.setattr(kube_http, "_SILENCE_S", 0.1)
     elif end == "on time":
-        monkeypatch.setattr(kube_module, "_WATCH_S", (0, 0))
+        monkeypatch.setattr(kube_http, "_WATCH_S", (0, 0))
     app = web.Application()
     app.router.add_get("/{path:.*}", answer)
     reported: list[Any] = []

@@ -21,10 +21,10 @@ from kvoperator.clients.kube import (
     SERVICE_ACCOUNTS,
     SERVICES,
     STATEFUL_SETS,
-    KubeClient,
     Manifest,
     resource_of,
 )
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.manifests.metadata import drift
 from kvoperator.manifests.services import client_service

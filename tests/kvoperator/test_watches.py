@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager
 import pytest
 from kvoperator.clients.cache import Cache
 from kvoperator.clients.feeds import HandledFeed
-from kvoperator.clients.kube import CLUSTERS, SNAPSHOTS, USERS, KubeClient, Manifest, ResourceType
+from kvoperator.clients.kube import CLUSTERS, SNAPSHOTS, USERS, Manifest, ResourceType
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.runtime import watches
 from kvtest.operator.apiserver import ApiServer

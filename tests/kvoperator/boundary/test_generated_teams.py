@@ -1,7 +1,7 @@
 """Whatever a team or a tenant writes, the operator stays in its namespace, and serves the others."""
 
 import pytest
-from kvoperator.clients import intake, kube
+from kvoperator.clients import intake, kube, kube_http
 from kvoperator.model import reading
 from kvtest.operator.boundary.story import BoundaryError, run_story
 
@@ -10,7 +10,7 @@ CHANGES = 40
 
 @pytest.fixture(autouse=True)
 def _watches_end_at_once(monkeypatch):
-    monkeypatch.setattr(kube, "_WATCH_S", (0, 0))
+    monkeypatch.setattr(kube_http, "_WATCH_S", (0, 0))
 
 
 @pytest.mark.costly

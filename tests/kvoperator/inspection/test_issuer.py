@@ -2,7 +2,8 @@
 
 import pytest
 from kvnode.net.tls.names import is_for
-from kvoperator.clients.kube import SECRETS, KubeClient, ResourceType
+from kvoperator.clients.kube import SECRETS, ResourceType
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.cluster.lanes.issuer import lane
 from kvoperator.cluster.lanes.issuer.lane import CERTIFICATES

@@ -20,16 +20,8 @@ from typing import Any, Final
 
 import yaml
 from kvoperator.clients.cache import Cache
-from kvoperator.clients.kube import (
-    CLAIMS,
-    CLUSTERS,
-    LEASES,
-    PODS,
-    STATEFUL_SETS,
-    KubeClient,
-    Manifest,
-    ResourceType,
-)
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, LEASES, PODS, STATEFUL_SETS, Manifest, ResourceType
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.errors import KubeError
 from kvoperator.model import names

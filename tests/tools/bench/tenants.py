@@ -16,7 +16,8 @@ from clusters import NAMESPACE, Nodes, Operator, audited_server, cluster, follow
 from kvclient.aio import Client
 from kvclient.tokens import Credentials
 from kvoperator.clients.cache import Cache
-from kvoperator.clients.kube import CLUSTERS, NAMESPACES, SECRETS, USERS, KubeClient
+from kvoperator.clients.kube import CLUSTERS, NAMESPACES, SECRETS, USERS
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.clients.login import log_in
 from kvoperator.clients.member import MemberClient
 from kvtest.operator.apiserver import ApiServer

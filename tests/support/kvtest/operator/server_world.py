@@ -21,7 +21,6 @@ from kvoperator.clients.kube import (
     SERVICE_ACCOUNTS,
     SERVICES,
     STATEFUL_SETS,
-    KubeClient,
     Labels,
     Listing,
     Manifest,
@@ -29,6 +28,7 @@ from kvoperator.clients.kube import (
     Trim,
     resource_of,
 )
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.model.status import to_timestamp
 from kvtest.operator.apiserver import ApiServer
 from kvtest.operator.fake_kube import FakeKube

@@ -8,7 +8,7 @@ import time
 from typing import NamedTuple
 
 from kvoperator.clients import kube as client
-from kvoperator.clients.kube import KubeClient
+from kvoperator.clients.kube_http import KubeClient
 from kvoperator.errors import KubeNotFoundError
 from yarl import URL
 
