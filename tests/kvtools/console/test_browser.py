@@ -286,7 +286,7 @@ def test_a_write_without_an_answer_is_not_reported_as_failed(page: Page, kv: Cli
     button(page, "Rename").click()
     wait_until(lambda: kv.get("renamed") is not None, what="the key is renamed")
     page.evaluate("deafSocket.close()")
-    expect(page.get_by_text("This key doesn't exist")).to_be_visible()
+    expect(page.get_by_text("This key was deleted")).to_be_visible()
     button(page, "Rename").click()
     expect(page.get_by_role("dialog")).to_contain_text(re.compile("wrote nothing.*may have been applied"))
 

@@ -55,7 +55,7 @@ function start(call, args, handle) {
   } else {
     handle({ error: LOST });
   }
-  return () => running.delete(id) && socket.send(JSON.stringify({ id }));
+  return () => running.delete(id) && socket.readyState === WebSocket.OPEN && socket.send(JSON.stringify({ id }));
 }
 
 /** Returns the only answer of a call. */
