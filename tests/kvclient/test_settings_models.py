@@ -439,6 +439,21 @@ def test_null_is_none_even_where_no_error_would_name_its_key(kind):
     assert field(list[kind | None] | list[str], [], {"x/0": "null"}) == [None]
 
 
+@pytest.mark.parametrize("mode", ["before", "after"])
+def test_null_works_beside_a_validator_that_reads_other_fields(mode):
+    class Limits(BaseModel):
+        is_on: bool = True
+        size: int | None = 1
+        name: str | None = ""
+
+        @field_validator("size", "name", mode=mode)
+        @classmethod
+        def only_if_on(cls, value, info):
+            return value if info.data["is_on"] else None
+
+    assert read(Limits, {"size": "null", "name": "null"}) == Limits(size=None, name="null")
+
+
 def test_a_converted_default_is_never_put_back_unchecked():
     class Span(BaseModel):
         low: int = 0

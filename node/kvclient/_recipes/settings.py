@@ -5,12 +5,13 @@ pydantic is no dependency.  Its models and errors are recognized by their attrib
 
 import codecs
 import logging
+import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from kvclient._recipes.model_input import NULLS, Folder, ModelInput, Shaper, numbered
+from kvclient._recipes.model_input import Folder, Shaper, numbered
 from kvclient._recipes.state import State
 from kvclient._recipes.tracker import Tracker
 from kvclient.keys import as_bytes, as_text
@@ -21,6 +22,7 @@ __all__ = ["LastGood", "Model"]
 logger = logging.getLogger("kvclient.settings")
 
 T = TypeVar("T")
+S = TypeVar("S")
 Model: TypeAlias = type[T] | Callable[[dict[str, Any]], T]
 
 # A prefix may have thousands of keys for other programs.
@@ -37,8 +39,6 @@ class LastGood(Generic[T]):
             raise TypeError(f"model must be a pydantic model, or a function that takes a dict, not {model!r}")
         self._parse: Callable[[dict[str, Any]], T] = parse
         self._shaper = Shaper(model) if isinstance(model, type) else None
-        #: Settings end when the program drops them.  But a function may have an effect, so those go on.
-        self.has_function = self._shaper is None
         self._prefix = as_text(as_bytes(start))
         self._seen = State()
         #: No good state up to this revision has been overlooked.
@@ -48,6 +48,10 @@ class LastGood(Generic[T]):
         self._ignored: set[str] = set()
         #: Why the newest state was refused, or "".
         self.problem = ""
+
+    def reference(self, settings: S) -> Callable[[], S | None]:
+        """Settings end when the program drops them.  But a function may have an effect, so those go on."""
+        return weakref.ref(settings) if self._shaper else lambda: settings
 
     def reset(self) -> None:
         self._good = None
@@ -103,33 +107,16 @@ class LastGood(Generic[T]):
         """Return the settings, and the names of the keys that have no field."""
         keys, unreadable = self._nested(state)
         try:
-            shaped = self._shaper.shape(keys) if self._shaper else ModelInput(keys)
-            unread = set(shaped.ignored)
-            ignored = {name for name in state if unread and not unread.isdisjoint(_paths(name.split("/")))}
+            values, notes = self._shaper.shape(keys) if self._shaper else (keys, [])
+            unread = {note.name for note in notes if note.is_ignored}
+            ignored = {name for name in state if unread and not unread.isdisjoint(_paths(name))}
             problems = [reason for name, reason in unreadable.items() if name not in ignored][:1]
-            problems += [f"{self._prefix}{name}: {reason}" for name, reason in shaped.problems.items()]
-            if problems:
-                raise _RefusedError("; ".join(problems))
-            try:
-                return self._parse(shaped.value), ignored
-            except ValueError as error:
-                # Only a type's validation shows whether it takes the text "null".
-                refused = (name for name, _ in self._refusals(error, state) if name in state)
-                nones = {name for name in refused if as_text(state[name].value) in NULLS}
-                if not (nones and self._shaper):
-                    raise
-                return self._parse(self._shaper.shape(self._nested(state)[0], nones).value), ignored
-        except _RefusedError:
-            raise
+            problems += [f"{self._prefix}{note.name}: {note.problem}" for note in notes if note.problem]
+            if not problems:
+                return self._parse(values), ignored
         except Exception as error:
-            raise _RefusedError(self._describe(error, state)) from None
-
-    def _refusals(self, error: Any, state: State) -> list[tuple[str, str]]:
-        """Return the name of the key, or "", and the message of each of pydantic's errors."""
-        keys = self._nested(state)[0]
-        with suppress(AttributeError, LookupError, TypeError):  # The error is not pydantic's.
-            return [(_name_at(one["loc"], keys), one["msg"]) for one in error.errors()]
-        return [("", f"{type(error).__name__}: {error}")]
+            problems = self._describe(error, state)
+        raise _RefusedError("; ".join(problems))
 
     def _nested(self, state: State) -> tuple[Folder, dict[str, str]]:
         """Return the values as text, and why some keys can't be read.
@@ -164,27 +151,29 @@ class LastGood(Generic[T]):
             more = f", and {len(new) - _LOGGED_KEYS} more" if len(new) > _LOGGED_KEYS else ""
             logger.warning("the settings have no field for these keys, and ignore them: %s%s", keys, more)
 
-    def _describe(self, error: Exception, state: State) -> str:
+    def _describe(self, error: Any, state: State) -> list[str]:
         # If the error names no field, the cause is among the keys that have changed.
         changed = [change.record for change in state.changes_since(self._good[0])] if self._good else []
         suspects = ", ".join(record.key for record in changed) or self._prefix
-        hints = _hints(changed or state.values())
+        keys = self._nested(state)[0]
 
         def describe(name: str, text: str) -> str:
             if not name:
-                return f"{suspects}: {text}{hints}"
+                return f"{suspects}: {text}{_hints(changed or state.values())}"
             return f"{self._prefix}{name}: {text}{_hints([state[name]] if name in state else [])}"
 
-        return "; ".join(describe(*each) for each in self._refusals(error, state))
+        with suppress(AttributeError, LookupError, TypeError):  # The error is not pydantic's.
+            return [describe(_name_at(one["loc"], keys), one["msg"]) for one in error.errors()]
+        return [describe("", f"{type(error).__name__}: {error}")]
 
 
 class _RefusedError(ValueError):
     """The keys are invalid.  The message names them."""
 
 
-def _paths(parts: list[str]) -> Iterable[str]:
+def _paths(name: str) -> Iterable[str]:
     """Return each folder that contains a key, and the key itself."""
-    return accumulate(parts, "{}/{}".format)
+    return accumulate(name.split("/"), "{}/{}".format)
 
 
 def _name_at(location: Sequence[object], inner: str | Folder) -> str:

@@ -1,6 +1,5 @@
 """Typed settings for asyncio."""
 
-import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Generic, Self, TypeVar
@@ -26,7 +25,7 @@ class Settings(View, Generic[T]):
     _owns_callback = True
 
     def __init__(self, new_tracker: Callable[[], Tracker], last_good: LastGood[T]) -> None:
-        reference = (lambda: self) if last_good.has_function else weakref.ref(self)
+        reference = last_good.reference(self)
         super().__init__(new_tracker, lambda _: (settings := reference()) and settings._catch_up())
         self._last_good = last_good
 

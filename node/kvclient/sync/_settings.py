@@ -2,7 +2,6 @@
 
 import os
 import threading
-import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -41,8 +40,7 @@ class Settings(View, Generic[T]):
         super().__init__(runner, new_tracker, None)
         try:
             self._take()
-            reference = (lambda: self) if last_good.has_function else weakref.ref(self)
-            self._callback = partial(_catch_up_if_alive, reference)
+            self._callback = partial(_catch_up_if_alive, last_good.reference(self))
             self.start()
         except BaseException:
             self.close()
