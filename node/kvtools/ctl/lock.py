@@ -94,6 +94,7 @@ def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
 
     After a signal, the lock is released only when the processes that COMMAND has started have ended too.
     If the lock is lost, kvctl sends SIGTERM to all of them, waits for them, and exits with 1.
+    If kvctl is killed, COMMAND gets SIGTERM, and on Linux so do the processes below it.
     """
     session().run(lambda client: _hold(client, name, program, ttl_s))
 

@@ -16,7 +16,14 @@ __all__ = ["commands_end_first", "running"]
 
 # Reads the command's process ID, and then a line that says that it has ended.  If the input ends before that
 # line, kvctl has died.  It is a shell, because the plugin may be a standalone binary without Python.
-_WATCHDOG: Final = 'read pid && { read _ || kill "$pid"; }'
+# A script would not pass the signal on to its current step, so on Linux its processes get it too.
+_WATCHDOG: Final = """
+tree() {
+    echo "$1"
+    for child in $(grep -ls "^PPid:[[:space:]]*$1$" /proc/[0-9]*/status | cut -d/ -f3); do tree "$child"; done
+}
+read pid && { read _ || kill $(tree "$pid"); }
+"""
 
 _commands: Final[set[object]] = set()
 
