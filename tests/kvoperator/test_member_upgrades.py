@@ -6,7 +6,6 @@ import pytest
 import yaml
 from kvnode.apply.levels import FEATURE_LEVEL
 from kvoperator.clients.kube import CLUSTERS, PODS, SNAPSHOTS, STATEFUL_SETS
-from kvoperator.model.consent import consent_for_snapshot
 from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.upgrade import why_too_old
 from kvtest.documents import ROOT
@@ -52,17 +51,6 @@ async def test_no_pod_gets_the_new_version_before_the_snapshot_is_complete() -> 
     await world.settle()
     assert versions(world) == ["2"] * 3
     assert "upgrade" not in world.status()
-
-
-@pytest.mark.parametrize("own", [{}, {"encryption": {"secretName": "own"}}])
-async def test_the_snapshot_is_encrypted_if_the_backups_are(own: dict[str, Any]) -> None:
-    key = {"encryption": {"secretName": "key"}}
-    world = await settled(upgrade={"snapshotTarget": TARGET | own})
-    world.change_spec({"backup": {"target": {"s3": {"bucket": "backups"}} | key}, "version": "2"})
-    await turns(world, 15)
-    (snapshot,) = world.kube.all(SNAPSHOTS, NAMESPACE)
-    assert snapshot["spec"]["target"] == TARGET | key | own
-    assert consent_for_snapshot(world.kube.find(CLUSTERS, NAMESPACE, NAME), snapshot["spec"]) is None
 
 
 async def test_a_failed_snapshot_stops_the_upgrade_until_the_user_tries_again() -> None:

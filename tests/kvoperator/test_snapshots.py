@@ -3,17 +3,19 @@
 import json
 import shlex
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 from kvoperator.clients.events import EventRecorder
-from kvoperator.clients.kube import CLUSTERS, EVENTS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS
+from kvoperator.clients.kube import CLUSTERS, EVENTS, JOBS, LIMIT_RANGES, PODS, SNAPSHOTS, STATEFUL_SETS
 from kvoperator.errors import KubeError, KubeRefusedError, KubeUnavailableError
 from kvoperator.model.consent import ConsentPolicy
-from kvoperator.model.names import ALLOW_SNAPSHOTS, LABEL_SNAPSHOT
+from kvoperator.model.names import ALLOW_SNAPSHOTS, BACKUP_KEY, LABEL_SNAPSHOT
 from kvoperator.model.status import Images
 from kvoperator.snapshot.reconcile import SnapshotReconciler
+from kvtest.operator.drills import until
 from kvtest.operator.fake_kube import FakeKube
-from kvtest.operator.world import AlwaysLeading
+from kvtest.operator.world import AlwaysLeading, World
 
 NAMESPACE, NAME = "apps", "daily"
 
@@ -49,7 +51,7 @@ class Stage:
             },
         )
 
-    def add_cluster(self, *, available: str = "True", allowed: str = "*", **spec: Any) -> None:
+    def add_cluster(self, *, available: str = "True", why: str = "", allowed: str = "*", **spec: Any) -> None:
         self.kube.put(
             CLUSTERS,
             {
@@ -63,7 +65,7 @@ class Stage:
                 "spec": {"replicas": 3, **spec},
                 "status": {
                     "clusterID": "c0ffee",
-                    "conditions": [{"type": "Available", "status": available}],
+                    "conditions": [{"type": "Available", "status": available, "reason": why}],
                 },
             },
         )
@@ -140,6 +142,41 @@ async def test_a_failed_job_stays_until_the_same_snapshot_succeeds(
     left = ["a-users-copy", *["kvs-before"] * is_kept, "kvs-daily"]
     assert [job["metadata"]["name"] for job in stage.jobs()] == left
     assert stage.kube.find(SNAPSHOTS, NAMESPACE, "before")["status"] == status
+
+
+@pytest.mark.parametrize("why", ["Superseded", "BackupPending"])
+async def test_a_cluster_whose_service_is_closed_is_saved_from_its_members(why: str) -> None:
+    stage = Stage()
+    stage.add_cluster(available="False", why=why)
+    await stage.run()
+    (job,) = stage.jobs()
+    flags = dict(arg.partition("=")[::2] for arg in job["spec"]["template"]["spec"]["containers"][0]["args"])
+    hosts = [urlsplit(url).hostname for url in flags["--endpoint"].split(",")]
+    assert [host.partition(".")[0] for host in hosts] == ["demo-0", "demo-1", "demo-2"]
+
+
+@pytest.mark.parametrize(
+    ("backups", "own", "key"), [("key", None, "key"), ("key", "own", "own"), (None, None, None)]
+)
+async def test_a_snapshot_is_encrypted_if_the_backups_are_and_a_restore_finds_its_key(backups, own, key):
+    def target(secret):
+        return {"pvc": {"claimName": "backups"}} | ({"encryption": {"secretName": secret}} if secret else {})
+
+    stage = Stage(target=target(own))
+    stage.add_cluster(backup={"target": target(backups)})
+    await stage.run()
+    stage.finish(message=RESULT, condition="Complete")
+    await stage.run()
+    artifact = stage.status()["artifact"]
+    assert (artifact.get("keySecretName"), artifact["uri"].endswith(".age")) == (key, key is not None)
+
+    world = World(1, replicas=1, spec={"bootstrap": {"restore": {"snapshotRef": {"name": NAME}}}})
+    world.kube.put(SNAPSHOTS, stage.kube.find(SNAPSHOTS, NAMESPACE, NAME))
+    await until(world, "it has a StatefulSet", lambda: world.kube.find(STATEFUL_SETS, NAMESPACE, "demo"))
+    pod = world.kube.find(STATEFUL_SETS, NAMESPACE, "demo")["spec"]["template"]["spec"]
+    variables = [one for container in pod["initContainers"] for one in container.get("env", ())]
+    keys = [one["valueFrom"]["secretKeyRef"]["name"] for one in variables if one["name"] == BACKUP_KEY]
+    assert keys == ([key] if key else [])
 
 
 async def test_a_quota_that_refuses_the_agents_pod_is_named() -> None:

@@ -68,6 +68,7 @@ async def take_snapshot(
     """Take a snapshot and store it at ``place``.
 
     Args:
+        endpoint: Client URLs, separated by commas.
         cluster_id: ID that the cluster must have. None accepts any cluster.
         keeps_existing: If the file exists, check and report it instead.
         patient_until_s: Until this time of `time.monotonic`, a connection that fails is tried again.
@@ -86,7 +87,7 @@ async def take_snapshot(
     async def checked() -> AsyncGenerator[SnapshotChunk]:
         try:
             async with (
-                Client([endpoint], tls=tls, credentials=credentials, timeout_s=_TIMEOUT_S) as client,
+                Client(endpoint.split(","), tls=tls, credentials=credentials, timeout_s=_TIMEOUT_S) as client,
                 aclosing(client.maintenance.snapshot()) as chunks,
             ):
                 await _reach_current_member(client, patient_until_s)

@@ -23,7 +23,9 @@ __all__ = [
     "agent_pod",
     "agent_resources",
     "claim_labels",
+    "key_secret_of_job",
     "member_access",
+    "member_urls",
     "secret_env",
     "single_pod_spec",
     "storage_of",
@@ -80,6 +82,24 @@ def storage_of(file: VolumeFile | S3Object, *, is_read_only: bool) -> AgentStora
         args=_bucket_args(file.bucket),
         env=(*_bucket_env(file.bucket, is_optional=is_read_only), *key),
     )
+
+
+def key_secret_of_job(job: Manifest) -> str:
+    """The Secret with the key that encrypts a snapshot's file, or ""."""
+    containers = job.get("spec", {}).get("template", {}).get("spec", {}).get("containers") or ()
+    variables = (variable for container in containers for variable in container.get("env") or ())
+    key: Manifest = next((variable for variable in variables if variable["name"] == names.BACKUP_KEY), {})
+    return str(key.get("valueFrom", {}).get("secretKeyRef", {}).get("name", ""))
+
+
+def member_urls(cluster: str, namespace: str, spec: EffectiveSpec) -> list[str]:
+    """The URLs of the first three members and of the Service, which may be closed.
+
+    Three members always include a Raft follower, which the archiver picks to keep load off the leader.
+    """
+    ordinals = range(3 if spec.replicas >= 3 else 1)
+    members = [names.client_url(cluster, namespace, ordinal, has_tls=spec.has_tls) for ordinal in ordinals]
+    return [*members, names.service_url(cluster, namespace, has_tls=spec.has_tls)]
 
 
 def target_of(job: Manifest) -> str:

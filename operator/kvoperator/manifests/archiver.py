@@ -18,6 +18,7 @@ from kvoperator.manifests.agent import (
     agent_resources,
     claim_labels,
     member_access,
+    member_urls,
     single_pod_spec,
     storage_of,
 )
@@ -149,7 +150,7 @@ class Archiver:
         spec = self.spec
         storage = storage_of(self.folder, is_read_only=False)
         args = [
-            f"--endpoint={','.join(self._endpoints())}",
+            f"--endpoint={','.join(member_urls(self.cluster, self.namespace, spec))}",
             f"--cluster-id={self.cluster_id:x}",
             f"--namespace={self.namespace}",
             f"--target={storage.location}",
@@ -199,19 +200,6 @@ class Archiver:
             "failureThreshold": 6,
         }
         return agent_pod(spec, container, volumes, self.backup.service_account)
-
-    def _endpoints(self) -> list[str]:
-        """The URLs of the first three members and of the Service.
-
-        The archiver picks a Raft follower to keep load off the leader, and three members always include one.
-        The Service alone is not enough: a new cluster's Service opens only after the archiver's first report.
-        """
-        has_tls = self.spec.has_tls
-        ordinals = range(3 if self.spec.replicas >= 3 else 1)
-        members = [
-            names.client_url(self.cluster, self.namespace, ordinal, has_tls=has_tls) for ordinal in ordinals
-        ]
-        return [*members, names.service_url(self.cluster, self.namespace, has_tls=has_tls)]
 
     def _scratch(self) -> Manifest:
         """The scratch volume for trial restores. It must hold both a snapshot file and a data directory."""

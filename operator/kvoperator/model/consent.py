@@ -7,14 +7,14 @@ whatever is used must agree, with an annotation or in the chart's values.
 import re
 import shlex
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote
 
 from kvoperator.model.bucket_access import borrows_backup_identity
 from kvoperator.model.identity import Identity, read_pod_metadata
 from kvoperator.model.names import ALLOW_SNAPSHOTS, ALLOW_USERS
-from kvoperator.model.places import S3Object, VolumeFile, key_secret_of, read_folder
+from kvoperator.model.places import S3Object, VolumeFile, read_folder
 from kvoperator.model.reading import Reader
 from kvoperator.model.spec import parse_cluster_spec
 from kvoperator.model.tls import IssuerRef
@@ -76,8 +76,6 @@ def consent_for_snapshot(cluster: _Json, spec: _Json) -> MissingConsent | None:
     needed = _target_entries(target) | _pod_entries(snapshot)
     if _proxy_entries(target) and _borrows_identity(cluster, snapshot, target):
         needed |= _proxy_entries(target)  # a proxy sees how the pod fetches its credentials
-    # The snapshot before an upgrade inherits this key.
-    backup_key = key_secret_of(cluster_spec.section("backup").section("target"))
     for section, field in (
         (cluster_spec.section("backup"), "target"),
         (cluster_spec.section("upgrade"), "snapshotTarget"),
@@ -85,7 +83,7 @@ def consent_for_snapshot(cluster: _Json, spec: _Json) -> MissingConsent | None:
         if not section.has(field):
             continue
         own_target = read_folder(section.section(field))
-        if target in (own_target, replace(own_target, key_secret=own_target.key_secret or backup_key)):
+        if own_target == target:
             needed -= _target_entries(target) | _pod_entries(section)
         needed -= _proxy_entries(own_target) - _target_entries(target)
     return _missing_consent(cluster, "KVCluster", ALLOW_SNAPSHOTS, needed, "snapshots with")

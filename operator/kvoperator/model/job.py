@@ -12,6 +12,7 @@ class ObservedJob:
     name: str
     target: str
     """Where the agent writes the snapshot, from its arguments."""
+    key_secret: str = ""
     uid: str = ""
     is_owned: bool = True
     has_succeeded: bool = False

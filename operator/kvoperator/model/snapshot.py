@@ -77,6 +77,7 @@ class Artifact:
     sha256: str
     revision: int
     cluster_id: str = ""
+    key_secret: str = ""
 
     def to_json(self) -> dict[str, object]:
         return {
@@ -85,6 +86,7 @@ class Artifact:
             "sha256": self.sha256,
             "revision": self.revision,
             "clusterID": self.cluster_id,
+            **({"keySecretName": self.key_secret} if self.key_secret else {}),
         }
 
 

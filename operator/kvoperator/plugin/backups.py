@@ -48,8 +48,6 @@ def now(name: str | None, place: Json | None, snapshot_name: str | None, wait: W
     if cluster.spec.get("hibernated"):
         require_operator(cluster)  # always raises here, and says how to wake the cluster
     if place:
-        if encryption := at(cluster.spec, "backup", "target", "encryption"):
-            place = {"encryption": encryption, **place}
         _allow_target(cluster, place)
     spec = {"target": place} if place else _last_settings(cluster)
     metadata = {"name": snapshot_name} if snapshot_name else {"generateName": f"{cluster.name}-"}

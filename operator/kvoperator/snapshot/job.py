@@ -1,6 +1,7 @@
 """The Job that takes one snapshot."""
 
 from collections.abc import Collection
+from dataclasses import replace
 
 from kvoperator.manifests.agent import (
     agent_container,
@@ -8,6 +9,7 @@ from kvoperator.manifests.agent import (
     agent_pod,
     agent_resources,
     member_access,
+    member_urls,
     storage_of,
     with_archiver_affinity,
 )
@@ -30,18 +32,21 @@ def snapshot_job(
     cluster_id: int,
     image: str,
     bounded: Collection[str] = (),
+    is_service_closed: bool = False,
 ) -> Manifest:
-    """Runs the agent against the client Service. The agent's termination message is the result.
+    """Runs the agent, whose termination message is the result.
 
     Args:
         bounded: The resources for which a LimitRange sets a minimum or a ratio.
     """
+    if cluster.backup is not None and snapshot.key_secret is None:
+        snapshot = replace(snapshot, key_secret=cluster.backup.target.key_secret)
     file = snapshot.file(namespace, name, uid)
     storage = storage_of(file, is_read_only=False)
     identity = snapshot_identity(cluster, file, snapshot.identity)
-    cluster_name = snapshot.cluster_name
+    *members, service = member_urls(snapshot.cluster_name, namespace, cluster)
     args = [
-        f"--endpoint={names.service_url(cluster_name, namespace, has_tls=cluster.has_tls)}",
+        f"--endpoint={','.join(members) if is_service_closed else service}",
         f"--cluster-id={cluster_id:x}",
         f"--target={storage.location}",
         "--keep-existing",  # tools such as Reloader run finished Jobs again

@@ -35,6 +35,8 @@ class SnapshotCluster:
     spec: EffectiveSpec
     cluster_id: int
     is_available: bool
+    """Its members serve, even if its Service is closed."""
+    is_service_closed: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,6 +115,7 @@ def _plan_without_job(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: flo
             cluster_id=cluster.cluster_id,
             image=observed.agent_image,
             bounded=observed.bounded,
+            is_service_closed=cluster.is_service_closed,
         )
         # The reconciler writes this status before it creates the Job. If the KVSnapshot has changed since it
         # was read, the write fails and no Job is created. `status.job` is set only after a later pass has
@@ -200,6 +203,7 @@ def _artifact(spec: SnapshotSpec, observed: ObservedSnapshot, job: ObservedJob) 
         sha256=sha256,
         revision=revision,
         cluster_id=reader.text("clusterID") or "",
+        key_secret=job.key_secret,
     )
 
 

@@ -24,12 +24,13 @@ from kvoperator.errors import (
     KubeUnavailableError,
     LimitError,
 )
-from kvoperator.manifests.agent import target_of
+from kvoperator.manifests.agent import key_secret_of_job, target_of
 from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.model import names
 from kvoperator.model.consent import ConsentPolicy, consent_for_snapshot
 from kvoperator.model.job import ObservedJob
 from kvoperator.model.reading import SpecError
+from kvoperator.model.reasons import Reason
 from kvoperator.model.snapshot import SnapshotPhase, parse_snapshot_spec
 from kvoperator.model.status import Images, from_timestamp, parse_previous_status
 from kvoperator.snapshot.plan import (
@@ -221,9 +222,13 @@ class SnapshotReconciler:
         available = next(
             (condition for condition in previous.conditions if condition.type == "Available"), None
         )
-        is_available = available is not None and available.status == "True"
+        is_closed = available is not None and available.reason in (Reason.SUPERSEDED, Reason.BACKUP_PENDING)
+        is_available = is_closed or (available is not None and available.status == "True")
         problem = "" if is_available else f"KVCluster {name} is not available"
-        return SnapshotCluster(spec=spec, cluster_id=previous.cluster_id, is_available=is_available), problem
+        found = SnapshotCluster(
+            spec=spec, cluster_id=previous.cluster_id, is_available=is_available, is_service_closed=is_closed
+        )
+        return found, problem
 
     async def _job(self, namespace: str, snapshot: str, uid: str) -> ObservedJob | None:
         name = names.snapshot_job_name(snapshot)
@@ -303,6 +308,7 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
         lingering_pod=lingering_pod,
         name=job["metadata"]["name"],
         target=target_of(job),
+        key_secret=key_secret_of_job(job),
         is_owned=is_owned_by(job, owner_uid),
         has_succeeded="Complete" in conditions or "SuccessCriteriaMet" in conditions or agent_exit_code == 0,
         has_failed="Failed" in conditions or (bool(agent_exit_code) and is_last_try),

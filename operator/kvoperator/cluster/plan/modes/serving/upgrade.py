@@ -174,10 +174,7 @@ def _take_snapshot(context: Context, upgrade: Upgrade) -> Decision | None:
         name = f"{observed.name}-up-{int(context.now_s):x}"
         return _enter_phase(context, replace(upgrade, phase=UpgradePhase.SNAPSHOTTING, snapshot=name))
     if facts.snapshot_phase is None:
-        target = context.spec.upgrade.snapshot_target or {}
-        if (backup := context.spec.backup) is not None and backup.target.key_secret:
-            target = {"encryption": {"secretName": backup.target.key_secret}, **target}
-        action = CreateSnapshot(name=name, target=target)
+        action = CreateSnapshot(name=name, target=context.spec.upgrade.snapshot_target or {})
         return act(action, f"creating KVSnapshot {name}", reason=Reason.UPGRADING)
     if facts.snapshot_phase == SnapshotPhase.SUCCEEDED:
         return None
