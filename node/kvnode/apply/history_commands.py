@@ -21,7 +21,8 @@ from kvnode.storage.engine import WriteBatch
 
 __all__ = ["SKIP_REVISIONS", "HistoryCommands"]
 
-#: The payload of END_HISTORY after which the cluster skips revisions.
+#: Begins the payload of END_HISTORY after which the cluster skips revisions.  A u64 follows: how many more
+#: than the margin.
 SKIP_REVISIONS: Final = b"skip"
 
 
@@ -91,17 +92,17 @@ class HistoryCommands:
         self._history.end(store.writer_revision, batch)
         # A standby's revision is its position in the source's history.
         is_standby = self._following.writer_phase in (FollowState.FILLING, FollowState.FOLLOWING)
-        if payload == SKIP_REVISIONS and not is_standby:
-            self._skip_revisions()
+        if payload.startswith(SKIP_REVISIONS) and not is_standby:
+            self._skip_revisions(int.from_bytes(payload[len(SKIP_REVISIONS) :][:8], "big"))
         return ResponseHeader(revision=store.writer_revision)
 
-    def _skip_revisions(self) -> None:
+    def _skip_revisions(self, more: int = 0) -> None:
         """Go past the revisions of lost writes, and compact up to there.
 
         Fencing tokens then keep rising, and a watch that has seen a lost write gets an error.
         """
         store = self._store
-        revision = store.writer_revision + REVISION_MARGIN
+        revision = store.writer_revision + REVISION_MARGIN + more
         if self._features.level >= SKIPPING_LEVEL and revision <= MAX_RAISED_REVISION:
             store.move_to(revision, 1)
             store.commit()

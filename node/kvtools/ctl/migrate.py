@@ -11,6 +11,7 @@ import logging
 import signal
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -270,7 +271,9 @@ def switch(force: bool, skip_hash_check: bool, timeout: float, watch_source: flo
         if before.state.phase == FollowState.SWITCHED:
             users_changed = await _repeat_switch(before, source_options, force=force)
         elif force:
-            _print_forced(before, await control.force_switch(client))
+            state = await control.force_switch(client)
+            _print_forced(before, state)
+            await _warn_of_reused_revisions(client, state)
         else:
             _warn_of_probes(before)
             _print_switched(await control.switch(client, timeout_s=timeout, skips_hash=skip_hash_check))
@@ -362,6 +365,17 @@ def _print_forced(before: FollowStatusResponse, state: FollowState) -> None:
     write_line(f"{age}  The source was last seen at revision {source_revision}, and may have changed since.")
     if before.problem:
         write_line(f"Before the switch: {before.problem}")
+
+
+async def _warn_of_reused_revisions(client: Client, state: FollowState) -> None:
+    from kvnode.mvcc.revision import REVISION_MARGIN
+
+    with suppress(KvClientError):  # the switch itself has succeeded
+        if (await control.status(client)).header.revision - state.switched_revision < REVISION_MARGIN:
+            warn(
+                "a member is too old or holds the feature level, so the revisions of lost writes are used"
+                " again.  Restart the clients, or they may miss changes"
+            )
 
 
 def _run(work: Callable[[Client], Awaitable[T]]) -> T:

@@ -151,6 +151,17 @@ async def test_force_beside_a_rival_stays_refused_when_the_source_is_gone() -> N
     assert shown(world) == ("AllGood", "Promoted")
 
 
+@pytest.mark.parametrize("skipped", [0, 10**9])
+async def test_a_forced_promotion_says_if_revisions_are_used_again(skipped: int) -> None:
+    world = await following()
+    follower = world.follower
+    follower.change(world, promote="Force")
+    await run(world)
+    follower.state = replace(follower.state, revision=follower.state.revision + skipped)
+    await run(world)
+    assert ("are used again" in message(world)) == (not skipped)
+
+
 async def test_a_source_that_is_gone_needs_force() -> None:
     world = await following({"passOn": False})
     assert "--no-pass-on" in container(world)["args"]

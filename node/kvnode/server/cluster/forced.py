@@ -30,6 +30,11 @@ __all__ = ["force_single_member", "membership_at_log_end"]
 
 #: Log bytes to read at a time.
 _PAGE_BYTES = 1 << 20
+#: A later request skips further, because it may repeat a recovery from another member, which knows nothing of
+#: the writes in between.  The amount starts again at 0 every 48 days, because very high revisions need more
+#: memory.  Two requests around such a turn still get different revisions, but the later one gets the lower.
+_REVISIONS_PER_S = 10_000
+_TURN_S = 1 << 22
 
 log = logging.getLogger(__name__)
 
@@ -53,12 +58,15 @@ def force_single_member(
             founded_s,
         )
         return
-    _remove_others(opened, member_id, skips_revisions=requested_s > 0 and not 0 <= max_level < SKIPPING_LEVEL)
+    skip = b""
+    if requested_s and not 0 <= max_level < SKIPPING_LEVEL:
+        skip = SKIP_REVISIONS + (requested_s % _TURN_S * _REVISIONS_PER_S).to_bytes(8, "big")
+    _remove_others(opened, member_id, skip)
     if requested_s:
         data.record_founded(requested_s)
 
 
-def _remove_others(opened: OpenData, member_id: int, *, skips_revisions: bool) -> None:
+def _remove_others(opened: OpenData, member_id: int, skip: bytes) -> None:
     membership = membership_at_log_end(opened)
     own_record = membership.get(member_id)
     if own_record is None:
@@ -86,8 +94,8 @@ def _remove_others(opened: OpenData, member_id: int, *, skips_revisions: bool) -
     # END_HISTORY makes the cluster take a new history ID.  There is no need to check the feature level first.
     # If the level is too low for history IDs, every version rejects the command when applying it, so replicas
     # can't diverge.
-    commands = [encode_command(CommandKind.END_HISTORY, 0, SKIP_REVISIONS if skips_revisions else b"")]
-    if skips_revisions:
+    commands = [encode_command(CommandKind.END_HISTORY, 0, skip)]
+    if skip:
         commands.insert(
             0, encode_command(CommandKind.FEATURE_LEVEL, 0, encode_level(SKIPPING_LEVEL, [member_id]))
         )
