@@ -9,6 +9,7 @@ from kvoperator.clients.kube import CLUSTERS, PODS, SNAPSHOTS, STATEFUL_SETS
 from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.upgrade import why_too_old
 from kvtest.documents import ROOT
+from kvtest.operator.drills import until
 from kvtest.operator.mistakes import annotate, identities, lose_node, pod_uids, settled, the_cluster, turns
 from kvtest.operator.world import CRASHING_VERSION, HANGING_VERSION, NAME, NAMESPACE, World
 
@@ -238,6 +239,40 @@ async def test_a_downgrade_needs_a_version_that_understands_the_feature_level(
     await turns(world, 12)
     assert versions(world) == [new if is_allowed else old]
     assert world.condition("Ready")["reason"] == ("AllGood" if is_allowed else "UpgradeRefused")
+
+
+@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("way_back", ["a crash", "the spec", "under way"])
+async def test_a_rollout_goes_back_only_to_a_version_that_understands_the_feature_level(way_back, level):
+    old, new = "0.10.0", "0.11.0"
+    world = await settled(version=old)
+    run_kubelet = world.run_kubelet
+
+    def third_one_crashes(pod: dict[str, Any]) -> None:
+        is_starting = pod["metadata"]["uid"] not in world.processes
+        if is_starting and versions(world) == [new] * 3 and "deletionTimestamp" not in pod["metadata"]:
+            world._show_exit(pod, 1)
+        else:
+            run_kubelet(pod)
+
+    def has_come_far_enough() -> bool:
+        if way_back == "under way":
+            return world.status().get("upgrade", {}).get("phase") == "RolledBack"
+        return versions(world).count(new) == 2
+
+    if way_back != "the spec":
+        world.run_kubelet = third_one_crashes
+    world.change_spec({"version": new})
+    await until(world, "the rollout has come far enough", has_come_far_enough, within_s=900)
+    world.cluster.feature_level = level  # as by a forced switch
+    if way_back == "the spec":
+        world.change_spec({"version": old})
+    for _ in range(60):
+        await turns(world, 1, seconds=20)
+        assert level == 2 or versions(world).count(new) >= 2
+    assert (versions(world) == [old] * 3) == (level == 2)
+    if (way_back, level) == ("the spec", 3):
+        assert (versions(world), world.condition("Ready")["reason"]) == ([new] * 3, "UpgradeRefused")
 
 
 def test_the_target_of_an_upgrade_has_the_fields_of_a_snapshot() -> None:

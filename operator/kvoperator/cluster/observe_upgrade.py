@@ -1,4 +1,4 @@
-"""Reads what the checks before an upgrade need. At all other times, it makes no request."""
+"""Reads what the checks of an upgrade need. At all other times, it makes no request."""
 
 from dataclasses import replace
 
@@ -8,7 +8,7 @@ from kvoperator.model.images import version_of
 from kvoperator.model.names import client_url
 from kvoperator.model.observed import Observed
 from kvoperator.model.spec import EffectiveSpec
-from kvoperator.model.upgrade import UpgradeFacts, UpgradePhase, may_be_downgrade
+from kvoperator.model.upgrade import Upgrade, UpgradeFacts, UpgradePhase, may_be_downgrade, may_get_too_old
 
 __all__ = ["with_upgrade_facts"]
 
@@ -26,14 +26,18 @@ async def with_upgrade_facts(
             facts = UpgradeFacts(
                 snapshot_phase=status.get("phase", "Pending"), snapshot_message=status.get("message", "")
             )
-    elif (
-        upgrade.phase is UpgradePhase.CHECKING
-        and observed.statuses
-        and may_be_downgrade(version_of(upgrade.old_image), version_of(upgrade.new_image))
-    ):
+    elif observed.statuses and _needs_feature_level(upgrade, observed):
         members = await connect(observed.namespace, spec)
         ordinal = max(observed.statuses, key=lambda n: observed.statuses[n].applied_index)
         url = client_url(observed.name, observed.namespace, ordinal, has_tls=spec.has_tls)
         if release := await members.release(url):
             facts = UpgradeFacts(feature_level=release.feature_level)
     return replace(observed, upgrade_facts=facts)
+
+
+def _needs_feature_level(upgrade: Upgrade, observed: Observed) -> bool:
+    old = version_of(upgrade.old_image)
+    if upgrade.phase is UpgradePhase.CHECKING:
+        return may_be_downgrade(old, version_of(upgrade.new_image))
+    # A recovery or a forced switch during the rollout may rule out the way back.
+    return may_get_too_old(old) and any(version_of(pod.image) != old for pod in observed.pods)

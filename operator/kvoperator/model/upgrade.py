@@ -17,6 +17,7 @@ __all__ = [
     "UpgradeSpec",
     "is_below_floor",
     "may_be_downgrade",
+    "may_get_too_old",
     "parse_upgrade",
     "read_upgrade_spec",
     "why_too_old",
@@ -80,7 +81,7 @@ class Upgrade:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpgradeFacts:
-    """What a pass observes only before an upgrade."""
+    """What a pass observes only for an upgrade."""
 
     feature_level: int | None = None
     snapshot_phase: str | None = None
@@ -123,6 +124,11 @@ def may_be_downgrade(old_tag: str, new_tag: str) -> bool:
 def is_below_floor(tag: str) -> bool:
     """False if the tag isn't a version."""
     return _minor_version(tag) is not None and may_be_downgrade(FLOOR.version, tag)
+
+
+def may_get_too_old(tag: str) -> bool:
+    """Whether a running cluster can reach a feature level that this version refuses."""
+    return bool(why_too_old(tag, _HIGHEST_LEVEL))
 
 
 def why_too_old(new_tag: str, feature_level: int) -> str:

@@ -47,6 +47,8 @@ def watch(context: Context) -> Decision | None:
     upgrade = context.upgrade
     if upgrade is None:
         return None
+    if corrected := _without_way_back(context, upgrade):
+        return _enter_phase(context, corrected)
     for pod in context.observed.pods:
         if is_on_trial(context, pod) and (problem := _why_failed(context, pod)):
             return _enter_phase(context, replace(upgrade, phase=UpgradePhase.ROLLED_BACK, message=problem))
@@ -69,7 +71,27 @@ def is_on_trial(context: Context, pod: ObservedPod) -> bool:
         and upgrade.phase is UpgradePhase.ROLLING_OUT
         and upgrade.new_image != upgrade.old_image
         and not (is_upgrade_forced(context.spec, upgrade) or context.is_outdated(pod))
+        and not _why_unusable(context, upgrade.old_image)
     )
+
+
+def _why_unusable(context: Context, image: str) -> str:
+    level = context.observed.upgrade_facts.feature_level
+    return "" if level is None else why_too_old(version_of(image), level)
+
+
+def _without_way_back(context: Context, upgrade: Upgrade) -> Upgrade | None:
+    """Stop a rollback, ours or a person's, if the feature level has risen since the rollout began."""
+    if not (problem := _why_unusable(context, upgrade.old_image)):
+        return None
+    if upgrade.phase is UpgradePhase.ROLLED_BACK and not _why_unusable(context, upgrade.new_image):
+        return replace(upgrade, phase=UpgradePhase.ROLLING_OUT, message=f"no rollback: {problem}")
+    is_taken_back = upgrade.phase is UpgradePhase.ROLLING_OUT and _why_unusable(context, upgrade.new_image)
+    images = (pod.image for pod in context.observed.pods if pod.is_ready)
+    usable = next((image for image in images if not _why_unusable(context, image)), None)
+    if is_taken_back and usable and not is_upgrade_forced(context.spec, upgrade):
+        return replace(upgrade, old_image=usable, phase=UpgradePhase.REFUSED, message=problem)
+    return None
 
 
 def unblock_recovery(context: Context) -> Decision | None:
