@@ -7,8 +7,10 @@ unknown.  A `Window` is a snapshot with the segments after it.
 """
 
 import re
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from copy import copy
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeVar
 
 from kvtools.backup.clock import PRECISION_MS
@@ -57,21 +59,32 @@ class _Run(NamedTuple):
     lacks_files: bool = False
 
 
+@dataclass(slots=True)
+class _Files:
+    """What is listed in the folder of one cluster ID."""
+
+    manifests: list[Snapshot] = field(default_factory=list)
+    data: list[Snapshot] = field(default_factory=list)
+    notes: list[Note] = field(default_factory=list)
+    packed_segments: list[bytes] = field(default_factory=list)
+
+    @property
+    def has_backup(self) -> bool:
+        return not {file[:4] for file in self.manifests}.isdisjoint(file[:4] for file in self.data)
+
+
 class Catalog:
     """The files of a generation, oldest first.  Files with other names are ignored.
 
+    So are those of another cluster that has no finished snapshot here, beside a cluster that has one.
+
     Raises:
-        ForeignArchiveError: There are files of several clusters, or of a later format.
+        ForeignArchiveError: There are backups of several clusters, or files of a later format.
     """
 
     def __init__(self, files: Iterable[str | Entry], generation: int = 1) -> None:
         self.generation = generation
-        self.cluster_id: int | None = None
-        #: The manifests.  A snapshot counts only once it has one.
-        self.snapshots: list[Snapshot] = []
-        self.snapshot_data: list[Snapshot] = []
-        self._notes: list[Note] = []
-        self._packed_segments: list[bytes] = []
+        self._listed: defaultdict[int, _Files] = defaultdict(_Files)
         for file in files:
             self.add(*((file, 0) if isinstance(file, str) else (file.name, file.size)))
         self.finish()
@@ -79,24 +92,33 @@ class Catalog:
     def add(self, name: str, size_bytes: int) -> None:
         """Add a file to a catalog that was made without any.  Call `finish` after the last."""
         if (match := _FOLDER.match(name)) and name != GENERATIONS_MARKER:
-            self._check_folder(name, int(match[1]), int(match[2], 16))
+            if (version := int(match[1])) != FORMAT_VERSION:
+                raise ForeignArchiveError(f"{name} has archive format {version}, which needs a newer kvctl")
+            cluster_id = int(match[2], 16)
             if segment := Segments.pack(name, size_bytes):
-                self._packed_segments.append(segment)
+                self._listed[cluster_id].packed_segments.append(segment)
             elif snapshot := parse_snapshot(name):
-                (self.snapshots if name.endswith(".json") else self.snapshot_data).append(snapshot)
+                files = self._listed[cluster_id]
+                (files.manifests if name.endswith(".json") else files.data).append(snapshot)
             elif note := parse_note(name):
-                self._notes.append(note)
+                self._listed[cluster_id].notes.append(note)
 
     def finish(self) -> None:
-        self.snapshots.sort()
-        listed = Segments.join(self.cluster_id or 0, self._packed_segments)
+        self.cluster_id = self._owner()
+        files = self._listed[self.cluster_id or 0]
+        self._listed.clear()
+        #: The manifests.  A snapshot counts only once it has one.
+        self.snapshots = sorted(files.manifests)
+        self.snapshot_data = files.data
+        self._notes = files.notes
+        packed = files.packed_segments
+        listed = Segments.join(self.cluster_id or 0, packed)
         strays = _strays(listed, claims := self.notes(Claim))
         #: The segments that a writer has uploaded after another one took over.
         self.strays = [listed[index] for index in strays]
         for index in reversed(strays):
-            del self._packed_segments[index]
-        self.segments = Segments.join(listed.cluster_id, self._packed_segments) if strays else listed
-        self._packed_segments = []
+            del packed[index]
+        self.segments = Segments.join(listed.cluster_id, packed) if strays else listed
         #: The number of the last segment before the first `Claim`.  Segments up to it are from version 0.2.0,
         #: which wrote neither claims nor `Hole` notes, so their holes are inferred from their times.
         self.unclaimed = min(claim.segment for claim in claims) - 1 if claims else self.last_number
@@ -104,14 +126,13 @@ class Catalog:
         self._boundaries = self.notes(UnprovenBoundary)
         self._holes = [*self.notes(Hole), *inferred_holes, *clock_jumps(self.segments)]
 
-    def _check_folder(self, name: str, version: int, cluster_id: int) -> None:
-        if version != FORMAT_VERSION:
-            raise ForeignArchiveError(f"{name} has archive format {version}, which needs a newer kvctl")
-        if self.cluster_id not in (None, cluster_id):
+    def _owner(self) -> int | None:
+        ids = [one for one, files in self._listed.items() if files.has_backup] or list(self._listed)
+        if len(ids) > 1:
             raise ForeignArchiveError(
-                f"there are archives of two clusters, {self.cluster_id:x} and {cluster_id:x}; move one away"
+                f"there are archives of two clusters, {ids[0]:x} and {ids[1]:x}; move one away"
             )
-        self.cluster_id = cluster_id
+        return next(iter(ids), None)
 
     def notes(self, kind: type[N]) -> list[N]:
         return sorted(note for note in self._notes if isinstance(note, kind))

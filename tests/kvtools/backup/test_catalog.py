@@ -178,7 +178,7 @@ def test_without_limits_nothing_is_deleted() -> None:
 )
 def test_other_formats_and_clusters_are_refused(folder: str, message: str) -> None:
     with pytest.raises(ForeignArchiveError, match=message):
-        Catalog([*NAMES, f"{folder}/snapshots/any"])
+        Catalog([*NAMES, *(f"{folder}/{name.partition('/')[2]}" for name in NAMES)])
 
 
 def test_a_schedule_follows_its_time_zone_into_summer_time() -> None:

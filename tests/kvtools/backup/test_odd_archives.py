@@ -148,3 +148,15 @@ def test_a_stray_empty_file_stops_no_restore(backup, tmp_path, name):
     restored = backup("restore", f"--revision={revision}", f"--data-dir={tmp_path / 'data'}")
     assert restored.code == 0, restored.error_text
     assert "is encrypted" not in backup("run").error_text
+
+
+def test_a_stray_folder_of_another_cluster_stops_no_backup_and_no_restore(backup, tmp_path):
+    stray = tmp_path / f"archive/v1-{8:016x}/snapshots"
+    stray.mkdir(parents=True)
+    (stray / "notes.txt").touch()
+    assert backup("run").code == 0
+    (manifest,) = tmp_path.glob("archive/*/snapshots/*.json")
+    (stray / manifest.name).touch()
+    for done in (backup("run"), backup("restore", f"--data-dir={tmp_path / 'data'}")):
+        assert done.code == 0, done.error_text
+    assert len(list(stray.iterdir())) == 2
