@@ -90,3 +90,42 @@ def test_the_cluster_can_be_changed(api_server: ApiServer) -> None:
     path = f"{USERS}/{create(api_server, {})[1]['metadata']['name']}"
     change = {"spec": {"clusterRef": {"name": "standby"}}}
     assert api_server.request("PATCH", path, change, "application/merge-patch+json")[0] == 200
+
+
+def allowed(*prefixes: str, access: str = "ReadWrite") -> dict[str, Any]:
+    return {"permissions": [{"prefix": prefix, "access": access} for prefix in prefixes]}
+
+
+TENANT = {"clusterRef": {"name": "demo", "namespace": "databases"}}
+
+
+@pytest.mark.parametrize(
+    ("before", "change", "is_accepted"),
+    [
+        (allowed("/a/"), allowed("/b/", "/a/"), False),
+        (allowed("/a/", "/b/"), allowed("/b/"), False),
+        ({"prefix": "/b/", **allowed("/a/", "/b/")}, {"prefix": None}, False),
+        (TENANT, allowed("/team/a/"), False),
+        (TENANT | allowed("/team/a/"), {"permissions": None}, False),
+        (allowed("/a/"), {"prefix": "/a/", **allowed("/b/", "/a/")}, True),
+        (allowed("/a/"), allowed("/a/", "/b/", access="Read"), True),
+        (
+            allowed("/a/"),
+            {"permissions": [{"key": "k", "access": "Read"}, *allowed("/a/")["permissions"]]},
+            True,
+        ),
+        (allowed("/a/"), allowed(), True),
+        (TENANT, allowed(), True),
+        (TENANT, {"passwordGracePeriodSeconds": 1}, True),
+        ({"prefix": "/a/", **allowed("/a/")}, {"prefix": None}, True),
+        ({}, allowed("/a/"), True),
+    ],
+)
+def test_an_edit_moves_a_prefix_only_by_naming_it(
+    api_server: ApiServer, before: dict[str, Any], change: dict[str, Any], is_accepted: bool
+) -> None:
+    path = f"{USERS}/{create(api_server, before)[1]['metadata']['name']}"
+    code, answer = api_server.request("PATCH", path, {"spec": change}, "application/merge-patch+json")
+    assert (code, "set spec.prefix" in answer.get("message", "")) == (
+        (200, False) if is_accepted else (422, True)
+    )
