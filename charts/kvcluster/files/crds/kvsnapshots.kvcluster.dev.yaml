@@ -292,6 +292,9 @@ spec:
                     clusterID:
                       type: string
                       description: ID of the cluster that the snapshot was taken from, in hexadecimal.
+                    keySecretName:
+                      type: string
+                      description: Name of the Secret whose key has encrypted the file.
                 conditions:
                   type: array
                   maxItems: 8

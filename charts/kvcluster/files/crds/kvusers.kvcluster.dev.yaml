@@ -60,6 +60,22 @@ spec:
               x-kubernetes-validations:
                 - rule: has(self.username) == has(oldSelf.username) && (!has(self.username) || self.username == oldSelf.username)
                   message: "spec.username can't be changed: create another KVUser instead"
+                # Without spec.prefix, a KVUser that is created again gets the first prefix in permissions, or else
+                # its grant's. So an edit must not change that one. Taking all prefixes away is always possible.
+                - rule: >-
+                    has(self.prefix) || (
+                      !has(self.permissions)
+                        ? !has(self.clusterRef.__namespace__) || !(has(oldSelf.prefix) || has(oldSelf.permissions))
+                      : !self.permissions.exists(p, has(p.prefix)) ? true
+                      : has(oldSelf.prefix) ? self.permissions.filter(p, has(p.prefix))[0].prefix == oldSelf.prefix
+                      : !has(oldSelf.permissions) ? !has(self.clusterRef.__namespace__)
+                      : !oldSelf.permissions.exists(p, has(p.prefix))
+                        || self.permissions.filter(p, has(p.prefix))[0].prefix
+                          == oldSelf.permissions.filter(p, has(p.prefix))[0].prefix
+                    )
+                  message: >-
+                    this change could move the application's keys to another prefix: also set spec.prefix, to
+                    status.prefix if they should stay
                 - rule: self.login == 'Password' || !has(self.passwordSecretRef)
                   message: spec.passwordSecretRef can't be set if spec.login is Certificate
                 - rule: >-
@@ -103,8 +119,8 @@ spec:
                   pattern: '^[^\x00]*$'
                   description: >-
                     Where the application keeps its keys: the Secret's entry KVCLUSTER_PREFIX. Changing it copies
-                    no keys. By default, it begins as the first prefix in permissions, or else the
-                    grant's, and stays while any permission overlaps it.
+                    no keys. By default, it is the first prefix in permissions, or else the grant's. An edit that would
+                    change that default must set this field.
                 permissions:
                   type: array
                   maxItems: 256
