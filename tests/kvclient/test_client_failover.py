@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 import grpc
 import pytest
 import pytest_asyncio
-from kvclient import ConnectionFailedError, KvClientError, prefix
+from kvclient import ConnectionFailedError, Credentials, KvClientError, prefix
 from kvclient.aio import Client
 from kvnode.status import StatusCode
 from kvtest.ports import free_port
@@ -49,9 +49,10 @@ async def test_an_endpoint_that_refuses_connections_is_skipped(trio: ClusterProc
         assert await client.get(space + "k") is not None
 
 
-async def test_if_all_connections_are_refused_a_call_fails_at_once() -> None:
+@pytest.mark.parametrize("login", [{}, {"credentials": Credentials("shop", "x")}], ids=["anonymous", "login"])
+async def test_if_all_connections_are_refused_a_call_fails_at_once(login) -> None:
     dead = [f"http://127.0.0.1:{free_port()}" for _ in range(2)]
-    async with Client(dead, timeout_s=DEADLINE_S) as client, asyncio.timeout(DEADLINE_S):
+    async with Client(dead, timeout_s=DEADLINE_S, **login) as client, asyncio.timeout(DEADLINE_S):
         with pytest.raises(ConnectionFailedError) as caught:
             await client.put("k", "v")
     assert [endpoint for endpoint, _ in caught.value.failures] == dead

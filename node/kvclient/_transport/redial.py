@@ -69,7 +69,9 @@ class Redials:
         """Raise one `ConnectionFailedError` for all failures, unless a member may start after the pause."""
         if not may_be_starting(failures) or self._now() + pause_s >= self._start_deadline_s:
             unreached = [failure for failure in failures if isinstance(failure, ConnectionFailedError)]
-            raise ConnectionFailedError([pair for failure in unreached for pair in failure.failures])
+            # Each attempt that failed in its login has tried all endpoints.
+            reasons = dict(pair for failure in unreached for pair in failure.failures)
+            raise ConnectionFailedError(list(reasons.items()))
 
 
 async def leave_if_sick(connection: Connection, token: str) -> None:
