@@ -736,6 +736,15 @@ def test_a_new_key_keeps_pasted_line_endings_and_a_stored_one_its_own(page: Page
     assert kv.get("pasted/b").text == "a\nb\nc"
 
 
+def test_an_escape_is_a_byte_in_a_key_and_stays_text_in_a_value(page: Page, kv: Client) -> None:
+    go(page, "keys", "escaped/")
+    button(page, "New key").click()
+    page.get_by_label("Key", exact=True).fill(r"escaped/\x00")
+    retype(page, r"\x00")
+    save(page)
+    assert kv.get(b"escaped/\x00").value == rb"\x00"
+
+
 def test_usage_says_when_it_was_read_and_sizes_have_one_unit(page: Page, kv: Client, has_times: bool) -> None:
     kv.put("used/a", "x" * 1994)
     go(page, "usage", "used/")
