@@ -86,8 +86,7 @@ class Copying:
     def _decode_changes(self, data: bytes) -> list[Change]:
         with _refuse_if_malformed("changes"):
             changes = list(decode_changes([data]))
-        # Below this feature level, the cluster may have older members that don't know QUOTAS and refuse the
-        # whole command.  This member must refuse it too, or their states would diverge.
+        # Below this feature level, QUOTAS is an unknown kind, and a log must replay as it was first applied.
         if self._features.level < HISTORY_LEVEL and any(change.kind is Kind.QUOTAS for change in changes):
             raise MalformedCommandError(f"quotas below feature level {HISTORY_LEVEL}")
         return changes

@@ -123,7 +123,7 @@ class Following:
     def has_level_2(self) -> bool:
         """Whether the cluster has feature level 2 (see ``levels``).
 
-        Below it, the steps and fields that level 2 added must change nothing, as on older members.
+        Below it, the steps and fields that level 2 added must change nothing, so that a log replays alike.
         """
         return self._cluster.features.level >= HISTORY_LEVEL
 

@@ -44,8 +44,8 @@ class History:
     """The replicated lineage and revision times.  Pass the store's current revision as ``revision``.
 
     A cluster below feature level ``levels.HISTORY_LEVEL`` keeps no history, but may have inherited an ended
-    one from a backup.  Its older members never update that record, so updating it here would make the
-    members' states diverge.  That is why most methods do nothing unless ``is_open``.
+    one from a backup.  The entries of such a cluster's log never update that record, so most methods do
+    nothing unless ``is_open``.
     """
 
     def __init__(self, view: ReadView) -> None:

@@ -293,7 +293,7 @@ class Follower:
             auth=auth,
             scratch=self._scratch,
         )
-        # Only a target with feature level 2 (no older members) stores quotas and the source's history ID.
+        # Only a target with feature level 2 stores quotas and the source's history ID.
         reader.emits_quotas = status.has_level_2
         # The target's quota rules are unknown, so the first poll must send the source's.
         reader.emitted_quotas = None

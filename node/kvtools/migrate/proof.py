@@ -4,7 +4,7 @@ A source that was restored or recreated reuses revisions for other data.  To det
 mark: the IDs of the source's history and term.  A fill copies a snapshot of the source.  A refill does that
 again, if the source has compacted revisions that the copy lacks.
 
-Only a standby with feature level 2, which older members lack, can store a mark.
+Only a standby with feature level 2 can store a mark.
 """
 
 import asyncio

@@ -109,7 +109,7 @@ async def latest_warnings(
 ) -> Mapping[str, WarningEvent]:
     """The latest warning about each object, by uid. An object without any has an empty one."""
     events = []
-    # Continue without warnings if Events can't be read. An older Helm chart may not grant that right.
+    # Continue without warnings if Events can't be read. They only explain other facts.
     with contextlib.suppress(KubeError):
         events = await kube.list(EVENTS, namespace)
     warnings = [

@@ -268,7 +268,7 @@ class QuotaGuard:
         if rule.cursor is None or applier.quotas.table.by_pattern.get(rule.pattern) is not rule:
             return False
         # Counting needs a high enough feature level.  A restored cluster reaches it before it serves clients,
-        # unless an older member or a flag prevents that.
+        # unless `--max-feature-level` prevents that.
         may_count = applier.features.allows(CommandKind.QUOTA_COUNT) or not self._member.is_published
         return may_count and not rule.message.report_only
 

@@ -1,8 +1,8 @@
 """Keeps a tenant below twice its quota, although each of its keys has an overdraft.
 
 Anybody can write values that look like Kubernetes objects which are being deleted.  Apply grants each of them
-an overdraft (see ``apply.quotas.overdrafts``), and must do so like older members.  So their sum is limited
-here, before the log.
+an overdraft (see ``apply.quotas.overdrafts``), and can't refuse it without a new feature level.  So their sum
+is limited here, before the log.
 
 A member doesn't know what will be applied before a write.  So the write *claims* the largest overdraft that
 it could get in any order, and holds that claim until this member has applied it or knows that it is lost.

@@ -182,7 +182,7 @@ class AuthService:
     def _check_takes_password(self, name: str) -> None:
         """Refuse a password for a user who was created without one.
 
-        This can't be checked when the change is applied, because older members would accept the change.
+        Apply accepts such a change, and could refuse it only with a new feature level.
         """
         user = self._member.applier.auth.user(name)
         if user is not None and user.has_no_password:

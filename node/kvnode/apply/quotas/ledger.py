@@ -36,7 +36,7 @@ __all__ = ["RULES_KEY", "USAGE_KEY", "Ledger"]
 #: The key of the stored ``QuotaRules``.
 RULES_KEY: Final = meta_key("quota/rules")
 #: The key of the revision at which the usage was saved, and the prefix of all other usage records.  Backups
-#: omit them all, because a replay or an older member changes keys without counting them.
+#: omit them all, because the replay of an archive changes keys without counting them.
 USAGE_KEY: Final = meta_key("quota/usage")
 #: Followed by a pattern.  The value is the rule's cursor, or empty once all keys are counted.
 _CURSOR_PREFIX: Final = USAGE_KEY + b"/cursor/"

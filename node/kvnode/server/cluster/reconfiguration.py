@@ -109,7 +109,7 @@ class Reconfiguration:
     async def add_reader(self, peer_urls: Sequence[str], *, skip_delay: bool = False) -> MemberRecord:
         """Add a reader (a learner that serves clients and is never promoted), and return its record.
 
-        The first reader raises the cluster's feature level, which rules out a rollback to older versions.
+        The first reader raises the cluster's feature level to ``READER_LEVEL``, if it is lower.
 
         Raises:
             KvError: The URLs are taken, the level can't rise yet, unhealthy cluster, timeout.
@@ -122,7 +122,6 @@ class Reconfiguration:
                 raise refusal
             has_data = self._state.applier.store.current_revision > FIRST_REVISION
             await self._leveling.reach(READER_LEVEL, waits=has_data and not skip_delay)
-        # From this level on, no leader is so old that it would ignore "is_reader".
         request = {"peer_urls": list(peer_urls), "is_learner": True, "is_reader": True}
         return _record((await self._on_leader("member_add", request))["member"])
 
@@ -253,7 +252,7 @@ class Reconfiguration:
     def _url_clash(self, member_id: int, peer_urls: Sequence[str]) -> ApplyError | None:
         """Refuse a new URL that another member has in another spelling.
 
-        Applying a change compares URLs only as strings, because older versions must reach the same result.
+        Applying a change compares URLs only as strings, and another rule would need a new feature level.
         """
         members = self._state.applier.membership.sorted()
         own = normalized(url for member in members if member.id == member_id for url in member.peer_urls)

@@ -9,7 +9,8 @@
 | 0.5.0 to 0.10.0 | a link at the top for each entry in ``HOME`` | ``move_into_home`` deletes them |
 
 Up to 0.4.0, the databases had no sync marker.  Their ``recovery`` modules handle that, because they run
-before anything can be changed.  ``etcd_scripts.offline.prepare_upgraded`` adds the folder ``member``.
+before anything can be changed.  ``etcd_scripts.offline.prepare_upgraded`` adds the folder ``member``, and
+``etcd_scripts.folder.is_old_placeholder`` finds what 0.5.0 left in place of etcd's database.
 """
 
 import json

@@ -7,7 +7,7 @@ synced bytes is corruption, and an error after them is a torn write.
 The marker is one sector with a CRC-32C and a JSON object.  It is overwritten in place, so an update is atomic
 and needs no free space.
 
-Versions up to 0.4.0 ignore the marker, so it is stale after such a version has run.  To detect that,
+The marker is stale after any other program has opened the database.  To detect that,
 the marker includes the name of the manifest, which changes whenever LevelDB opens the database.
 """
 
