@@ -15,6 +15,7 @@ from functools import lru_cache, partial
 
 from google.protobuf.message import DecodeError
 
+from kvnode.api.auth.login_hold import LoginAwaitedError
 from kvnode.api.auth.token_wait import catch_up, is_token_ahead, needs_confirmation, wait_for_token
 from kvnode.api.errors import retryable_if_overloaded
 from kvnode.api.gate import ANONYMOUS_BYTES, Gate
@@ -61,6 +62,8 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
                     gate.check_service(call)
                     member.consensus.linearizable(partial(caught_up, payload, call), is_urgent=True)
                     return
+            elif gate.awaits_login and not call.common_name:
+                raise LoginAwaitedError
             handler(payload, call)
         except DecodeError as error:
             # grpc-go's text
@@ -73,6 +76,8 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
 
 def _stream(gate: Gate, handler: StreamHandler) -> StreamHandler:
     async def serve(call: StreamCall) -> None:
+        if gate.awaits_login and not (gate.applier.auth.is_enabled or call.common_name):
+            raise LoginAwaitedError
         if is_token_ahead(gate, call):
             await retryable_if_overloaded(wait_for_token(gate, call))
         await handler(call)

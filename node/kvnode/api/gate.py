@@ -74,8 +74,10 @@ def token_of(call: Call) -> str | None:
 class Gate:
     """Checks and headers for all services of one member."""
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, *, awaits_login: bool = False) -> None:
         self.member = member
+        #: See ``auth.login_hold``.
+        self.awaits_login = awaits_login
         self.hub = member.hub
         self.consensus = member.consensus
         self.state_budget = member.memory.state

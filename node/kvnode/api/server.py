@@ -42,8 +42,15 @@ __all__ = ["Services"]
 class Services:
     """Created once the member knows its identity; methods missing here are unimplemented."""
 
-    def __init__(self, member: Member, audit: AuditLog | None = None, awaited_role: str = "") -> None:
-        gate = self.gate = Gate(member)
+    def __init__(
+        self,
+        member: Member,
+        audit: AuditLog | None = None,
+        awaited_role: str = "",
+        *,
+        awaits_login: bool = False,
+    ) -> None:
+        gate = self.gate = Gate(member, awaits_login=awaits_login)
         self.streams = Streams(gate)
         self.probes = Probes(gate)
         self._passwords = Passwords(

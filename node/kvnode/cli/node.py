@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from kvnode.api.auth.login_hold import AWAITS_LOGIN_VARIABLE
 from kvnode.api.auth.user_hold import AWAITED_ROLE_VARIABLE
 from kvnode.api.port import Method
 from kvnode.api.server import Services
@@ -219,7 +220,12 @@ async def _serve(
     exit_within: Callable[[float], None],
     extra_stop_s: float,
 ) -> None:
-    services = Services(member, audit, os.environ.get(AWAITED_ROLE_VARIABLE, ""))
+    services = Services(
+        member,
+        audit,
+        os.environ.get(AWAITED_ROLE_VARIABLE, ""),
+        awaits_login=AWAITS_LOGIN_VARIABLE in os.environ,
+    )
     render_metrics = _metrics_renderer(member, grpc.stats, services)
     gateway = _LazyGateway(member, grpc.stats, services) if member.config.enable_grpc_gateway else None
     http.member_started(services.probes, render_metrics, gateway.serve if gateway else None)

@@ -1,11 +1,13 @@
-"""A member that awaits a role keeps the operator's users out, however they log in."""
+"""A member that awaits a role keeps the operator's users out. One that awaits a login keeps strangers out."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import grpc
 import pytest
 from kvclient import TlsConfig
 from kvclient.aio import Client
+from kvnode.api.auth.login_hold import AWAITS_LOGIN_VARIABLE
 from kvnode.api.auth.user_hold import AWAITED_ROLE_VARIABLE
 from kvnode.pb import rpc_pb2 as pb
 from kvtest.certificates import TestAuthority
@@ -78,3 +80,22 @@ async def test_the_operators_users_wait_for_the_role(tmp_path: Path, monkeypatch
         assert of_shop(token) == {"OK"}
         member.restart()
         assert of_shop(token) == {"OK"}
+
+
+@pytest.mark.slow
+async def test_clients_without_a_certificate_wait_for_authentication(tmp_path, monkeypatch):
+    root = TestAuthority(tmp_path / "tls").issue("root")
+    stranger = replace(root, cert_file=None, key_file=None)
+    monkeypatch.setenv(AWAITS_LOGIN_VARIABLE, "true")
+    flags = {"bcrypt-cost": "4", "client-cert-optional": "true"}
+    with ClusterProcesses(tmp_path, flags=flags, tls=root) as cluster:
+        (endpoint,) = cluster.endpoints
+        assert outcomes(endpoint, root) == {"OK"}
+        takeover = {"Auth/UserAdd": pb.AuthUserAddRequest(name="root", password="mine")}
+        assert outcomes(endpoint, stranger, _CALLS | takeover) == {"UNAVAILABLE"}
+        async with Client([endpoint], tls=tls_of(root), timeout_s=DEADLINE_S) as client:
+            for user in ("root", "shop"):
+                await client.auth.add_user(user, "secret")
+            await client.auth.grant_role("root", "root")
+            await client.auth.enable()
+        assert outcomes(endpoint, stranger, _LOGIN) == {"OK"}
