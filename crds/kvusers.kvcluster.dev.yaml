@@ -304,6 +304,16 @@ spec:
                 cluster: {type: string, description: The KVCluster that the Secret points to.}
                 clusterID: {type: string, description: ID of the cluster in which the operator has created the user.}
                 quotaUsed: {type: string, description: "How full the fullest quota of its grant or spec is, in steps of 10%."}
+                credentialsChangeTime:
+                  type: string
+                  format: date-time
+                  description: When the Secret last got a new password, certificate, CA or address.
+                stalePods:
+                  type: array
+                  items: {type: string}
+                  description: >-
+                    Up to 10 pods that have used the Secret since before credentialsChangeTime. Unless they reload it, their
+                    credentials have stopped working, or will stop. The older the change, the less often this is checked.
                 lastPasswordReset:
                   type: string
                   format: date-time

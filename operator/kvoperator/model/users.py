@@ -17,6 +17,7 @@ from kvoperator.model.reading import Reader, SpecError
 __all__ = [
     "AWAITED_ROLE_PREFIX",
     "AWAITED_ROLE_VARIABLE",
+    "AWAITS_LOGIN_VARIABLE",
     "Identity",
     "asked_permissions",
     "cluster_namespace",
@@ -34,6 +35,8 @@ AWAITED_ROLE_VARIABLE: Final = "KVNODE_AWAITED_ROLE"
 A KVUser may be deleted while all members are stopped. After they restart, the operator removes such accounts
 first, and only then creates the role. See `cluster.plan.facts.access`.
 """
+AWAITS_LOGIN_VARIABLE: Final = "KVNODE_AWAITS_LOGIN"
+"""With this variable, a member serves only clients with a certificate while authentication is off."""
 AWAITED_ROLE_PREFIX: Final = "kvusers-checked:"
 _ACCESS: Final[dict[str, Access]] = {"Read": "read", "Write": "write", "ReadWrite": "readwrite"}
 _USERNAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
@@ -58,9 +61,13 @@ class Identity:
     """The KVUser's namespace; empty if that is the cluster's."""
 
     @property
-    def stand_in(self) -> str:
-        """A second user with the same role. During a rotation, it gets the new password first."""
-        return f"{self.user}+next"
+    def stand_ins(self) -> tuple[str, str]:
+        """Further users with the same role. Rotations give them the new password first, in turn."""
+        return f"{self.user}+next", f"{self.user}+next2"
+
+    @property
+    def users(self) -> tuple[str, ...]:
+        return self.user, *self.stand_ins
 
 
 def cluster_namespace(kvuser: Mapping[str, Any]) -> str:

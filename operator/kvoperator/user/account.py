@@ -42,6 +42,8 @@ class UserState:
     """Kept until the Secret has it, so that a pass which fails halfway is continued and not begun again."""
     renewed_s: float = 0.0
     """When the certificate was last checked for renewal while the cluster's users couldn't be changed."""
+    pods_listed_s: float = 0.0
+    """When the pods that use the Secret were last listed."""
 
 
 async def auth_status(tools: Tools, cluster: UserCluster, session: AccountsApi | None = None) -> AuthStatus:

@@ -7,16 +7,18 @@ don't use it. A rotation therefore uses a second user with the same role, the st
 For the user "app", the stand-in "app+next" gets the new password first, and the Secret switches to that name.
 "app" keeps the old password until the grace period ends. Then it gets the new one, and the Secret switches
 back. The stand-in is not deleted, because a pod that started during the rotation may still have its name in
-an environment variable.
+an environment variable. For the same reason the next rotation uses "app+next2", and the two then take turns.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from kvoperator.model import auth
 from kvoperator.model.permissions import covers, plan_permissions
+from kvoperator.model.users import Identity
 from kvoperator.user.spec import UserSpec
 
-__all__ = ["Account", "Accounts", "is_foreign", "plan_accounts"]
+__all__ = ["Account", "Accounts", "is_foreign", "next_turn", "plan_accounts"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,11 +30,11 @@ class Account:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Accounts:
-    """One KVUser's role permissions and users in the cluster. Each is None if it doesn't exist."""
+    """One KVUser's role permissions and users in the cluster."""
 
     permissions: auth.Permissions | None
-    user: Account | None
-    stand_in: Account | None
+    """None if the role doesn't exist."""
+    users: Mapping[str, Account]
 
 
 def is_foreign(existing: Accounts, *, was_created: bool) -> bool:
@@ -40,9 +42,13 @@ def is_foreign(existing: Accounts, *, was_created: bool) -> bool:
 
     ``was_created`` is True if the KVUser's status says that the operator created its account in this cluster.
     """
-    return (
-        existing.permissions is None and not was_created and (existing.user or existing.stand_in) is not None
-    )
+    return existing.permissions is None and not was_created and bool(existing.users)
+
+
+def next_turn(identity: Identity, existing: Accounts, last_turn: int) -> int:
+    """Which stand-in gets a new password. Pods may still log in as the one from the last rotation."""
+    last = existing.users.get(identity.stand_ins[last_turn])
+    return last_turn if last is None or last.has_password else 1 - last_turn
 
 
 def _widened(present: auth.Permissions, wanted: auth.Permissions) -> auth.Permissions:
@@ -57,9 +63,11 @@ def _widened(present: auth.Permissions, wanted: auth.Permissions) -> auth.Permis
 
 
 def plan_accounts(
-    spec: UserSpec, existing: Accounts, password: str | None, *, keeps_old_password: bool, is_takeover: bool
+    spec: UserSpec, existing: Accounts, password: str | None, *, stand_in: str | None, is_takeover: bool
 ) -> list[auth.AuthChange]:
     """The changes, in the order in which to make them.
+
+    During a rotation, only ``stand_in`` gets the password, and the other users keep theirs.
 
     With ``is_takeover``, the existing users belong to an earlier KVUser of this name. They are recreated
     unless they have the right password, because that is the only way to remove a password, or to give one to
@@ -70,11 +78,11 @@ def plan_accounts(
     changes: list[auth.AuthChange] = [auth.AddRole(role)] if existing.permissions is None else []
     present = existing.permissions or {}
     changes += plan_permissions(role, present, _widened(present, spec.permissions))
-    users = {identity.user: existing.user}
-    if keeps_old_password or existing.stand_in is not None:
-        users[identity.stand_in] = existing.stand_in
-    for name, account in users.items():
-        is_kept = keeps_old_password and name == identity.user
+    for name in identity.users:
+        account = existing.users.get(name)
+        if account is None and name not in (identity.user, stand_in):
+            continue
+        is_kept = stand_in not in (None, name)
         if is_takeover and account is not None and not account.has_password:
             # This comes first, so that the old login ends even if the members refuse another change.
             changes.insert(0, auth.DeleteUser(name))

@@ -3,7 +3,7 @@
 import hashlib
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from typing import Final
 
 from kvoperator.manifests.credentials import content_of, secret_with
@@ -11,10 +11,20 @@ from kvoperator.manifests.metadata import Manifest, owner_reference
 from kvoperator.model import names
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.names import LABEL_USER
+from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.user.prefixes import choose_prefixes
 from kvoperator.user.spec import DEFAULT_KEYS, UserSpec
 
-__all__ = ["SecretNotes", "digest_of", "is_own", "notes_of", "prefixes_of", "user_secret", "values_of"]
+__all__ = [
+    "SecretNotes",
+    "change_time",
+    "digest_of",
+    "is_own",
+    "notes_of",
+    "prefixes_of",
+    "user_secret",
+    "values_of",
+]
 
 _FILES: Final = {"ETCDCTL_CACERT": "authority", "ETCDCTL_CERT": "certificate", "ETCDCTL_KEY": "privateKey"}
 
@@ -34,6 +44,8 @@ class SecretNotes:
     pending: str = ""
     """During a rotation: digest of the new password, which only the stand-in user has; see `user.plan`."""
     pending_until_s: int = 0
+    turn: int = 0
+    """Which of the two stand-ins the latest rotation has used."""
 
 
 def digest_of(user: Manifest, password: str | None) -> str:
@@ -48,7 +60,8 @@ def notes_of(secret: Manifest | None) -> SecretNotes:
         notes = SecretNotes(**json.loads((secret or {})["metadata"]["annotations"][names.ANNOTATION_NOTES]))
     except (KeyError, TypeError, ValueError):
         return SecretNotes()
-    return notes if isinstance(notes.keys, dict) and isinstance(notes.pending_until_s, int) else SecretNotes()
+    is_valid = isinstance(notes.keys, dict) and isinstance(notes.pending_until_s, int)
+    return replace(notes, turn=int(bool(notes.turn))) if is_valid else SecretNotes()
 
 
 def values_of(secret: Manifest | None, spec: UserSpec) -> dict[str, bytes]:
@@ -81,6 +94,25 @@ def prefixes_of(user: Manifest, spec: UserSpec, live: Manifest | None) -> dict[s
     return choose_prefixes(spec, entries, user.get("status") or {})
 
 
+def change_time(secret: Manifest | None) -> float:
+    """When the Secret last got new credentials; 0 if that is unknown."""
+    annotations = (secret or {}).get("metadata", {}).get("annotations") or {}
+    return from_timestamp(annotations.get(names.ANNOTATION_CREDENTIALS_CHANGED))
+
+
+def _is_outdated(
+    live: Manifest | None, spec: UserSpec, values: Mapping[str, bytes], notes: SecretNotes
+) -> bool:
+    """Whether what an application has read from ``live`` will stop working, now that it gets ``values``."""
+    old_values, old_notes = values_of(live, spec), notes_of(live)
+    return (
+        # The user edits the password in the Secret, so only the notes show that it is new.
+        (old_notes.pending or old_notes.applied) != (notes.pending or notes.applied)
+        or any(old_values.get(name) != values.get(name) for name in ("endpoints", "certificate"))
+        or values.get("authority", b"") not in old_values.get("authority", b"")
+    )
+
+
 def user_secret(
     user: Manifest,
     spec: UserSpec,
@@ -88,6 +120,7 @@ def user_secret(
     notes: SecretNotes,
     live: Manifest | None,
     common: CommonMetadata,
+    now_s: float,
 ) -> Manifest:
     """The Secret with these values, and the same again as a host and port, and as variables of etcdctl."""
     content = {spec.keys[name]: values[name] for name in DEFAULT_KEYS if name in values}
@@ -101,12 +134,17 @@ def user_secret(
     content.setdefault("port", b"%d" % names.CLIENT_PORT)
     for entry, prefix in prefixes_of(user, spec, live).items():
         content.setdefault(entry, prefix.encode())
+    # After a rollback, the previous release discards notes that have a `turn`.
+    written = {name: value for name, value in asdict(notes).items() if value or name != "turn"}
+    annotations = {names.ANNOTATION_NOTES: json.dumps(written, sort_keys=True)}
+    if changed_s := now_s if _is_outdated(live, spec, values, notes) else change_time(live):
+        annotations[names.ANNOTATION_CREDENTIALS_CHANGED] = to_timestamp(changed_s)
     user_metadata = user["metadata"]
     metadata = {
         "name": spec.secret_name,
         "namespace": user_metadata["namespace"],
         "labels": {LABEL_USER: user_metadata["name"], "app.kubernetes.io/managed-by": names.FIELD_MANAGER},
-        "annotations": {names.ANNOTATION_NOTES: json.dumps(asdict(notes), sort_keys=True)},
+        "annotations": annotations,
         "ownerReferences": [owner_reference("KVUser", user_metadata["name"], user_metadata["uid"])],
     }
     return secret_with(content, metadata, live, common)

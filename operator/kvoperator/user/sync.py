@@ -25,8 +25,8 @@ from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.model.users import is_new
 from kvoperator.user.account import Checked, UserState, apply_changes, auth_status
 from kvoperator.user.cluster import UserCluster, read_accounts
-from kvoperator.user.plan import Account, Accounts, is_foreign, plan_accounts
-from kvoperator.user.pods import refresh_mounts
+from kvoperator.user.plan import Account, Accounts, is_foreign, next_turn, plan_accounts
+from kvoperator.user.pods import refresh_mounts, restart_advice, stale_pods
 from kvoperator.user.prefixes import STATUS_FIELDS, has_keys_under, prefix_advice
 from kvoperator.user.quotas import is_rule_set, quota_problem, shown_usage
 from kvoperator.user.secret import (
@@ -121,7 +121,7 @@ class UserSync:
                 status = await auth_status(tools, cluster, accounts)
                 notes = await self._sync_accounts(accounts, status, password, notes, knows_login=knows_login)
         if notes.pending:
-            values["username"] = spec.identity.stand_in.encode()
+            values["username"] = spec.identity.stand_ins[notes.turn].encode()
         secret = await self._write_secret(values, notes, live)
         self.state.new_password = ""
         if self._is_moving:
@@ -159,7 +159,7 @@ class UserSync:
 
     def _secret(self, values: dict[str, bytes], notes: SecretNotes, live: Manifest | None) -> Manifest:
         common = CommonMetadata() if self.cluster.grant else self.cluster.spec.common_metadata
-        return user_secret(self.user, self.spec, values, notes, live, common)
+        return user_secret(self.user, self.spec, values, notes, live, common, self.tools.clock())
 
     async def _try_secret(self, secret: Manifest) -> None:
         try:
@@ -216,21 +216,16 @@ class UserSync:
             )
             raise BlockedError(Reason.USERNAME_TAKEN, message)
 
-        async def check_password(name: str, account: Account | None) -> Account | None:
-            if account is None or password is None:
+        async def check_password(name: str, account: Account) -> Account:
+            if password is None:
                 return account
             if not status.is_enabled:  # then nobody can log in
                 return replace(account, has_password=digest == notes.applied)
             return replace(account, has_password=await accounts.accepts(name, password))
 
-        existing = replace(
-            existing,
-            user=await check_password(identity.user, existing.user),
-            stand_in=await check_password(identity.stand_in, existing.stand_in),
-        )
-        is_password_rejected = (
-            status.is_enabled and password is not None and existing.user and not existing.user.has_password
-        )
+        users = {name: await check_password(name, account) for name, account in existing.users.items()}
+        existing, user = replace(existing, users=users), users.get(identity.user)
+        is_password_rejected = status.is_enabled and password is not None and user and not user.has_password
         # A rotation keeps the old password valid for running applications. That is needed only if the account
         # was created in this very cluster (`was_created`). In a cluster with a new ID, such as a restored
         # one, no application relies on the old password.
@@ -244,18 +239,20 @@ class UserSync:
             self.user = await write_status(self.tools, self.user, Reason.PASSWORD_DRIFTED, message, fields)
         until_s = notes.pending_until_s if notes.pending == digest else int(now_s) + self.spec.grace_s
         keeps_old_password = is_rotation and now_s < until_s
+        is_new_rotation = keeps_old_password and notes.pending != digest
+        turn = next_turn(identity, existing, notes.turn) if is_new_rotation else notes.turn
         changes = plan_accounts(
             self.spec,
             existing,
             password,
-            keeps_old_password=keeps_old_password,
+            stand_in=identity.stand_ins[turn] if keeps_old_password else None,
             is_takeover=not was_created and not knows_login,
         )
         await self._apply_changes(accounts, existing, changes)
         if keeps_old_password:
-            notes = replace(notes, pending=digest, pending_until_s=until_s)
+            notes = replace(notes, pending=digest, pending_until_s=until_s, turn=turn)
         else:
-            notes = SecretNotes(keys=notes.keys, applied=digest)
+            notes = SecretNotes(keys=notes.keys, applied=digest, turn=turn)
         self._claim(wanted.stamp)
         # Check a new password in the next pass: a user that was made without one ignores it.
         if not any(isinstance(change, SetPassword) for change in changes):
@@ -275,7 +272,7 @@ class UserSync:
             message = f'KVCluster {self.cluster.name} has not set the quota for "{quota.prefix}" yet'
             raise BlockedError(Reason.QUOTA_PENDING, message)
         self.state.checked = Checked()
-        if existing.permissions is None and existing.user is None and existing.stand_in is None:
+        if existing.permissions is None and not existing.users:
             self._claim()  # a half-made account must not look like a deleted KVUser's
         await apply_changes(self.tools, self.cluster, accounts, self.spec.identity.user, changes)
 
@@ -306,6 +303,7 @@ class UserSync:
             "secretUID": secret["metadata"]["uid"],
             "cluster": self.cluster.name,
             "clusterID": hex_id(status.cluster_id),
+            **await stale_pods(self.tools, self.user, secret, self.state),
         }
         reset_at = (self.user.get("status") or {}).get("lastPasswordReset")
         reason, message = Reason.ALL_GOOD, f"Secret {spec.secret_name} has the credentials of {user}"
@@ -324,7 +322,7 @@ class UserSync:
             reason = Reason.ROTATING_PASSWORD
             message = (
                 f"{user} keeps the old password until {to_timestamp(notes.pending_until_s)}; until then, the "
-                f"Secret names {spec.identity.stand_in}, which has the new one"
+                f"Secret names {spec.identity.stand_ins[notes.turn]}, which has the new one"
             )
         elif reset_at and now_s - from_timestamp(reset_at) < _SHOW_DRIFT_S:
             reason = Reason.PASSWORD_DRIFT_CORRECTED
@@ -340,6 +338,6 @@ class UserSync:
                 f" for KVCluster {self.cluster.name}, until {spec.identity.cluster} is created or promoted"
             )
             message += f", with a grant for {grant.namespace}" if grant else ""
-        message += prefix_advice(spec, fields.get("prefix"))
+        message += prefix_advice(spec, fields.get("prefix")) + restart_advice(fields)
         await write_status(self.tools, self.user, reason, message, fields)
         return reason

@@ -10,9 +10,10 @@ from kvoperator.base.certificates import (
     issue,
     make_authority,
 )
+from kvoperator.clients.kube import USERS
 from kvtest.operator.accounts import add_user, allow_users, read_secret, set_secret, user_condition
 from kvtest.operator.mistakes import settled, turns
-from kvtest.operator.world import EPOCH_S, World
+from kvtest.operator.world import EPOCH_S, NAMESPACE, World
 
 
 def check_certificate(world: World) -> dict[str, str]:
@@ -30,6 +31,10 @@ def check_certificate(world: World) -> dict[str, str]:
     return secret
 
 
+def credentials_change_time(world):
+    return world.kube.find(USERS, NAMESPACE, "shop")["status"]["credentialsChangeTime"]
+
+
 async def test_the_certificate_is_renewed_and_follows_a_new_authority() -> None:
     tls = {"managed": True, "certificateLifetimeSeconds": 600}
     world = await settled(1, tls=tls, auth={"managed": True})
@@ -40,14 +45,16 @@ async def test_the_certificate_is_renewed_and_follows_a_new_authority() -> None:
         "https://demo.apps.svc:2379",
         "/etc/kvcluster/client/tls.key",
     )
+    changed = credentials_change_time(world)
     await turns(world, 3)
-    assert read_secret(world, "shop") == first
+    assert (read_secret(world, "shop"), credentials_change_time(world)) == (first, changed)
     for step in range(45):
         if step == 15:
             world.change_spec({"tls": {**tls, "authorityGeneration": 1}})
         await turns(world, 1, seconds=30)
         last = check_certificate(world)
     assert first["ca.crt"].strip() not in last["ca.crt"]
+    assert credentials_change_time(world) > changed
     assert world.accounts.revision == revision
 
 

@@ -3,9 +3,10 @@
 from typing import Any
 
 import pytest
-from kvoperator.clients.kube import SECRETS, SERVICES, SNAPSHOTS, USERS
+from kvoperator.clients.kube import PODS, SECRETS, SERVICES, SNAPSHOTS, USERS
 from kvoperator.errors import MemberError
 from kvoperator.model import auth
+from kvoperator.model.status import to_timestamp
 from kvtest.operator.accounts import add_user, allow_users, read_secret, set_secret, user_condition
 from kvtest.operator.mistakes import pod_uids, settled, turns
 from kvtest.operator.world import NAME, NAMESPACE, World
@@ -107,6 +108,61 @@ async def test_a_changed_secret_takes_effect_without_a_change_to_the_resource(wo
         assert all(works(world, one) for one in seen[-12:])
     assert (seen[-1]["username"], seen[-1]["password"]) == ("shop", "second")
     assert not world.accounts.accepts("shop", "first")
+
+
+@pytest.mark.parametrize("pause_s", [20, 400])
+async def test_a_login_from_the_last_rotation_gets_its_grace_too(world: World, pause_s: int) -> None:
+    """A program that is restarted for a new password reads the stand-in's name."""
+    held = read_secret(world, "shop")
+    for password in ("first", "second", "third", "fourth"):
+        set_secret(world, "shop", {"password": password})
+        await turns(world, 2)
+        assert works(world, held)
+        earlier, held = held, read_secret(world, "shop")
+        await turns(world, pause_s // 10, seconds=10)
+        assert (held["password"], works(world, held), works(world, earlier)) == (
+            password,
+            True,
+            pause_s < 150,
+        )
+
+
+async def test_the_status_names_the_pods_that_are_older_than_the_credentials(world: World) -> None:
+    def start(name, **container):
+        pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": NAMESPACE}}
+        pod["spec"] = {
+            "containers": [{"name": "main", **container}],
+            "volumes": [{"name": "kv", "secret": {"secretName": "shop"}}],
+        }
+        world.kube.put(PODS, pod)
+        restart(name)
+
+    def restart(name):
+        state = {"running": {"startedAt": to_timestamp(world.now_s)}}
+        status = {"containerStatuses": [{"name": "main", "state": state}]}
+        world.kube.update(PODS, world.kube.find(PODS, NAMESPACE, name), lambda pod: pod.update(status=status))
+
+    async def stale_pods():
+        for _ in range(3):
+            world.now_s += 100
+            await world.fill_cache()
+            await world.users.run_pass(NAMESPACE, "shop")
+        return world.kube.find(USERS, NAMESPACE, "shop")["status"].get("stalePods")
+
+    start("mounts", volumeMounts=[{"name": "kv"}])
+    start("all-variables", envFrom=[{"secretRef": {"name": "shop"}}])
+    start("one-variable", env=[{"valueFrom": {"secretKeyRef": {"name": "shop"}}}])
+    start("unrelated", envFrom=[{"secretRef": {"name": "other"}}])
+    assert await stale_pods() is None
+    set_secret(world, "shop", {"password": "new"})
+    assert await stale_pods() == ["all-variables", "mounts", "one-variable"]
+    assert user_condition(world)["reason"] == "AllGood"
+    assert user_condition(world)["message"].endswith("all-variables, mounts, one-variable")
+    restart("mounts")
+    restart("one-variable")
+    assert await stale_pods() == ["all-variables"]
+    restart("all-variables")
+    assert await stale_pods() is None
 
 
 async def test_without_a_grace_period_the_old_password_ends_at_once(world: World) -> None:

@@ -227,7 +227,9 @@ def unmet_promise(world: "World") -> str:
         return "a member keeps the users out"
     allowed = {"root", *accounts.people}
     allowed.update(role for role in accounts.permissions if role.startswith(AWAITED_ROLE_PREFIX))
-    allowed.update(name for user in users for name in (user, f"{user}+next", f"kvuser:{user}"))
+    allowed.update(
+        name for user in users for name in (user, f"{user}+next", f"{user}+next2", f"kvuser:{user}")
+    )
     if left := {*accounts.roles, *accounts.permissions} - allowed:
         return f"{sorted(left)} have no KVUser"
     if not accounts.people.items() <= accounts.passwords.items():

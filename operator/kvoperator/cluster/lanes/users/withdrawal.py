@@ -168,7 +168,7 @@ class Withdrawal:
         limit = self._ceiling(account, present, live)
         if limit is None:
             self._known.touch(account)
-            users = {name: await session.roles_of(name) for name in (account.user, account.stand_in)}
+            users = {name: await session.roles_of(name) for name in account.users}
             await self._apply(session, plan.plan_removal(account.role, users))
             self._removed.append(account)
             self._has_acted = True
@@ -200,7 +200,7 @@ class Withdrawal:
     async def _revoke_other_roles(self, session: AccountsApi, account: Identity, wishes: Wishes) -> None:
         if not self._known.is_checked(account):
             stamp = self._known.stamp(account)
-            for user in (account.user, account.stand_in):
+            for user in account.users:
                 others = (await session.roles_of(user) or frozenset()) - {account.role}
                 await self._apply(session, [auth.RevokeRole(user, role) for role in sorted(others)])
             self._known.claim(
