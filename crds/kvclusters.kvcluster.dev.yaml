@@ -91,14 +91,16 @@ spec:
                 && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
               fieldPath: .spec.grants
               message: "grants need auth.managed or auth.secretName: without a login, everybody gets all keys"
-            # `kubectl apply` removes what a manifest leaves out.
+            # `kubectl apply` removes what a manifest leaves out. With OpenBackup, the operator takes back its own defaults.
             - rule: >-
-                has(self.spec.tls) || !has(oldSelf.spec.tls) || !(has(oldSelf.spec.tls.client)
+                oldSelf.?status.?restore.?code.orValue('') == 'OpenBackup'
+                || has(self.spec.tls) || !has(oldSelf.spec.tls) || !(has(oldSelf.spec.tls.client)
                 || has(oldSelf.spec.tls.issuerRef) || (has(oldSelf.spec.tls.managed) && oldSelf.spec.tls.managed))
               fieldPath: .spec.tls
               message: "tls can't be left out, because the cluster uses it. To turn it off, set tls: {managed: false}"
             - rule: >-
-                !has(oldSelf.spec.auth) || !has(oldSelf.spec.auth.managed) || !oldSelf.spec.auth.managed || (has(self.spec.auth)
+                oldSelf.?status.?restore.?code.orValue('') == 'OpenBackup'
+                || !has(oldSelf.spec.auth) || !has(oldSelf.spec.auth.managed) || !oldSelf.spec.auth.managed || (has(self.spec.auth)
                 && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
               fieldPath: .spec.auth
               message: >-
@@ -714,7 +716,7 @@ spec:
                   type: object
                   description: >-
                     Certificates for encrypted connections: set managed, or name Secrets with the keys tls.crt, tls.key
-                    and ca.crt. Without this section, clients connect without encryption. Members use a renewed
+                    and ca.crt. A new cluster without this section gets `managed: true`, which the operator writes here. Members use a renewed
                     certificate without a restart. You can add or change the section in a running cluster. To turn TLS off,
                     replace it with `managed: false`.
                   x-kubernetes-validations:
@@ -810,7 +812,7 @@ spec:
                         to protect the data. With managed certificates and spec.auth, a password is always enough.
                     mode:
                       type: string
-                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Remove it. For a cluster without TLS, remove spec.tls"}]
+                      x-kubernetes-validations: [{rule: "false", message: "this field is gone. Remove it. For a cluster without TLS, set tls.managed to false"}]
                     clientSecretName:
                       type: string
                       x-kubernetes-validations: [{rule: "false", message: "this field is gone. Use client.secretName"}]
@@ -833,7 +835,8 @@ spec:
                       type: boolean
                       description: >-
                         The operator creates the user root, keeps its password in the Secret CLUSTER-root, and turns
-                        authentication on. The default is false. Going back to false doesn't turn authentication off.
+                        authentication on. In a new cluster without this field or secretName, the operator sets it to true.
+                        Going back to false doesn't turn authentication off.
                     secretName:
                       type: string
                       minLength: 1
@@ -2328,7 +2331,7 @@ spec:
                     savedArchive: {type: string, description: The archive that ends with the state before a restore in place.}
                     savedRevision: {type: integer, format: int64, description: The revision of that state.}
                     error: {type: string, description: Why the restore has failed or was refused.}
-                    code: {type: string, description: "For some errors: NeedsAuth or HasData."}
+                    code: {type: string, description: "For some errors: NeedsAuth, OpenBackup or HasData."}
                 follow:
                   type: object
                   required: [phase]

@@ -19,7 +19,7 @@ _originals: dict[str, World] = {}
 
 async def original(image: str = "node:1") -> World:
     if image not in _originals:
-        world = _originals[image] = World(1)
+        world = _originals[image] = World(1, spec={})
         world.default_image = image
         world.restart_operator()
         await world.settle()

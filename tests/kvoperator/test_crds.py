@@ -446,3 +446,14 @@ def test_kubectl_get_prints_the_columns_that_the_readme_shows(api_server: ApiSer
         "kvusers.kvcluster.dev": ["Cluster", "Secret", "Ready", "Status", "Quota", "Message", "Age"],
         "kvsnapshots.kvcluster.dev": ["Cluster", "Phase", "Revision", "Bytes", "URI", "Message", "Age"],
     }
+
+
+@pytest.mark.outside
+def test_the_operator_may_take_its_defaults_back_for_an_open_backup(api_server: ApiServer) -> None:
+    body = cluster({"tls": {"managed": True}, "auth": {"managed": True}})
+    assert api_server.request("POST", CLUSTERS, body)[0] == 201
+    path = f"{CLUSTERS}/{body['metadata']['name']}"
+    for code, answer in (("NoSpace", 422), ("OpenBackup", 200)):
+        status = {"restore": {"phase": "Failed", "code": code}}
+        assert api_server.request("PATCH", f"{path}/status", {"status": status}, MERGE)[0] == 200
+        assert api_server.request("PATCH", path, {"spec": {"tls": None, "auth": None}}, MERGE)[0] == answer

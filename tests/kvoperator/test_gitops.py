@@ -126,7 +126,7 @@ async def test_no_request_acts_again_in_a_kvcluster_that_is_created_again() -> N
 
 
 async def test_a_request_about_a_member_does_not_apply_to_a_cluster_on_new_volumes() -> None:
-    world = World(21, replicas=3)
+    world = World(21, replicas=3, spec={})
     git = GitController(world, {REPLACE: "demo-1"})
     git.sync()
     await world.settle()

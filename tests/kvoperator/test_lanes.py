@@ -211,7 +211,7 @@ async def test_a_refused_stateful_set_or_budget_keeps_no_service_away() -> None:
 
 @pytest.mark.parametrize("resource", [SERVICE_ACCOUNTS, SERVICES, NETWORK_POLICIES], ids=lambda one: one.kind)
 async def test_no_pod_starts_without_what_it_needs(resource: ResourceType) -> None:
-    world = World(0)
+    world = World(0, spec={})
     world.forbidden["apply", resource.plural] = 403
     await turns(world, 15)
     assert get(world, STATEFUL_SETS) is None

@@ -7,7 +7,9 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, NETWORK_POLICIES, PODS, SNAPSHOTS, STATEFUL_SETS
 from kvoperator.cluster.migration import readable
 from kvoperator.model import names
+from kvoperator.model.names import ANNOTATION_APPLIED_HASH
 from kvoperator.model.reading import SpecError
+from kvoperator.model.users import AWAITS_LOGIN_VARIABLE
 from kvoperator.snapshot.kind import KIND as SNAPSHOT_KIND
 from kvtest.operator import drills, released
 from kvtest.operator.accounts import add_user, read_secret, user_condition
@@ -59,6 +61,14 @@ async def test_a_production_cluster_is_taken_over_whole():
         name: b64encode(value).decode() for name, value in (("host", b"demo.apps.svc"), ("port", b"2379"))
     }
     for key, obj in before.items():
+        if key[0] == "persistentvolumeclaims" and key[2].startswith("data-demo-"):
+            obj["metadata"]["annotations"]["kvcluster.dev/protection"] = "auth,tls"
+        if key[0] == "statefulsets" and key[2] in ("demo", "demo-reader"):
+            # Members get the variable at their next restart.
+            variables = after[key]["spec"]["template"]["spec"]["containers"][0]["env"]
+            variables.remove({"name": AWAITS_LOGIN_VARIABLE, "value": "true"})
+            for one in (obj, after[key]):
+                del one["metadata"]["annotations"][ANNOTATION_APPLIED_HASH]
         for field in ("spec", "data"):
             assert after[key].get(field) == obj.get(field), key
         for field in ("uid", "labels", "annotations"):

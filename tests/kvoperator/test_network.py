@@ -114,7 +114,7 @@ def restore(world: World, *, keeps_policy: bool) -> None:
 
 @pytest.mark.costly
 async def test_a_new_cluster_follows_the_namespaces_policies_as_they_come_and_go() -> None:
-    world = World(0)
+    world = World(0, spec={})
     world.kube.put(NETWORK_POLICIES, policy("of-the-shop", **SHOP))
     await run(world)
     assert (reach(world), reason(world)) == (OPEN, "NoPolicies")
@@ -127,7 +127,7 @@ async def test_a_new_cluster_follows_the_namespaces_policies_as_they_come_and_go
 
 
 async def test_a_new_cluster_never_opens_a_closed_namespace_and_says_what_to_allow() -> None:
-    world = World(0)
+    world = World(0, spec={})
     world.kube.put(NETWORK_POLICIES, policy(policyTypes=["Ingress", "Egress"]))
     await world.operator_pass()
     assert "NetworkPolicy deny may block connections" in world.condition("Ready")["message"]
@@ -150,7 +150,7 @@ async def test_the_advice_lets_the_operator_into_a_closed_namespace(monkeypatch,
         return await original(self, endpoints if "operator" in reach(world)[2379] else {})
 
     monkeypatch.setattr(FakeMembers, "observe", observe)
-    world = World(0, replicas=1)
+    world = World(0, replicas=1, spec={})
     if is_founded:
         await world.settle()
     world.kube.put(NETWORK_POLICIES, policy())

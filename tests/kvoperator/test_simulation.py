@@ -97,7 +97,7 @@ async def test_the_operator_does_not_keep_asking_for_the_pods_of_a_hibernated_cl
 
 
 async def test_a_new_cluster_costs_the_api_server_few_reads() -> None:
-    world = World(1, replicas=3)
+    world = World(1, replicas=3, spec={})
     world.random.random = lambda: 0.5  # no new member fails by chance, which would cost more reads
     reads = []
     world.kube.before = lambda verb, plural, obj: reads.append(plural) if verb in ("get", "list") else None
@@ -506,7 +506,7 @@ async def test_an_object_that_the_api_server_normalises_blocks_nothing() -> None
 
 
 async def test_members_listen_on_ipv6_though_a_policy_changes_their_service() -> None:
-    world = World(16, replicas=1)
+    world = World(16, replicas=1, spec={})
     apply = world.kube.apply
 
     async def apply_its_own_way(manifest: dict[str, Any], **kwargs: Any) -> dict[str, Any]:

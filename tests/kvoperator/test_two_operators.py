@@ -62,7 +62,7 @@ def assert_as_specified(world: World, replicas: int) -> None:
 
 @pytest.mark.parametrize("seed", sampled(range(SEEDS), every=4))
 async def test_two_operators_that_both_act_break_no_rule(seed: int) -> None:
-    world = World(seed, replicas=3)
+    world = World(seed, replicas=3, spec={})
     await world.settle()
     both = [Operator(world), Operator(world)]
     world.kube.delay = lambda events: world.random.randint(0, events)

@@ -8,7 +8,9 @@
   {{- $_ := set $storage "storageClassName" (ternary "" . (eq . "-")) -}}
 {{- end -}}
 
-{{- $auth := dict -}}
+{{- /* The operator would turn on what is left out, and Bitnami's clients don't expect that. */ -}}
+{{- $tls := ternary (dict) (dict "managed" false) (not (empty $values.spec.tls)) -}}
+{{- $auth := dict "managed" false -}}
 {{- if include "kvstore.hasAuth" . -}}
   {{- $_ := set $auth "managed" true -}}
   {{- if or $values.auth.rbac.existingSecret $values.auth.rbac.rootPassword -}}
@@ -31,6 +33,7 @@
   "readers" $values.readers
   "antiAffinity" (ternary "Required" "" (eq (toString $values.podAntiAffinityPreset) "hard"))
   "storage" $storage
+  "tls" $tls
   "auth" $auth
   "backup" $values.backup
   "commonMetadata" $values.commonMetadata

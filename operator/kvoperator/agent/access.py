@@ -45,7 +45,9 @@ def admit_operator(data_dir: Path, access: Access, login: Credentials | None) ->
     raise AgentError if the data would lock the operator out.
     """
     with _users_in(data_dir) as (users, batch):
-        if access is Access.MANAGED:
+        if access is Access.MANAGED_UNLESS_OPEN and not users.is_enabled:
+            raise AgentError("the backup has no login; it will be restored without one", Failure.OPEN_BACKUP)
+        if access in (Access.MANAGED, Access.MANAGED_UNLESS_OPEN):
             if login is None or not login.password:
                 raise AgentError("the Secret with root's password is missing; see AuthenticationReady")
             users.replace(_with_root(users, login.password), batch)

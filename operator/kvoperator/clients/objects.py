@@ -165,6 +165,9 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
         member_id=MemberId(member_id) if member_id is not None else None,
         cluster_id=ClusterId(cluster_id) if cluster_id is not None else None,
         forced_member=annotations.get(names.ANNOTATION_FORCED_MEMBER, ""),
+        protection=frozenset({"auth", "tls"}).intersection(
+            annotations.get(names.ANNOTATION_PROTECTION, "").split(",")
+        ),
         has_followed=ANNOTATION_HAS_FOLLOWED in annotations,
         home=annotations.get(names.ANNOTATION_HOME),
         restore=restore.parse_progress(annotations.get(names.ANNOTATION_RESTORE)),

@@ -33,7 +33,7 @@ from kvoperator.cluster.lanes.issuer.withdrawal import end_renewals
 from kvoperator.cluster.lanes.table import USERS_LANE, Lane, all_lanes
 from kvoperator.cluster.lookout import start_lookout
 from kvoperator.cluster.memory import PassHistory
-from kvoperator.cluster.metadata import is_deleted, update_metadata
+from kvoperator.cluster.metadata import is_deleted, update_metadata, write_protection
 from kvoperator.cluster.migration import migrate_cluster
 from kvoperator.cluster.observe import observe, observe_access, observe_objects
 from kvoperator.cluster.observe_storage import with_storage_room, with_trial
@@ -127,6 +127,8 @@ class _Pass:
             if (delay_s := await self._take_over()) is not None:
                 return delay_s
             observed, context = await self._observe(self._cluster, self._tools.cache)
+            if await write_protection(self._tools, self._cluster, context.spec, context.observed):
+                return RETRY_CONFLICT_S
         except SpecError as error:
             self._tools.sight.forget(self._namespace, self._name)
             delay_s = min(

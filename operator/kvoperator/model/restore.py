@@ -50,6 +50,8 @@ class Access(StrEnum):
     """How the operator will authenticate to the restored cluster. Unset if it uses only a certificate."""
 
     MANAGED = "managed"
+    MANAGED_UNLESS_OPEN = "managed-unless-open"
+    """Like MANAGED, but data without a login is refused, and not locked."""
     LOGIN = "login"
     NONE = "none"
 
@@ -58,6 +60,7 @@ class Failure(StrEnum):
     """The agent's error codes that the operator or the plugin acts on."""
 
     NEEDS_AUTH = "NeedsAuth"
+    OPEN_BACKUP = "OpenBackup"
     HAS_DATA = "HasData"
     NO_SPACE = "NoSpace"
 

@@ -16,6 +16,7 @@ from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.commands import as_quoted, with_context
 from kvoperator.plugin.in_place import restore_in_place
 from kvoperator.plugin.kubectl import CLUSTERS, SNAPSHOTS, Json, Kubectl, KubectlError, at
+from kvoperator.plugin.logins import login_secret
 from kvoperator.plugin.options import completing_names
 from kvoperator.plugin.places import with_place
 from kvoperator.plugin.restore_identity import identity_fields
@@ -168,7 +169,7 @@ def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_ru
     if done := wait.for_cluster(created, _RestoreWatcher().is_restored):
         if moment := done.status("restore", "time"):
             note(f"Its data is as of {with_age(moment)}.")
-        users = " Its clients need KVUsers of their own." if done.spec.get("auth") else ""
+        users = " Its clients need KVUsers of their own." if login_secret(done) else ""
         write_line(f"Restored {created}.{users}")
 
 
@@ -217,13 +218,15 @@ def _snapshot_ref(snapshot: Json) -> Json:
 def _inherited_spec(source: Cluster | None) -> Json:
     if source is None:
         note(
-            "The backup's cluster is gone, so the new one gets default settings. If it had TLS "
-            "or much data, take another cluster's settings with -c, or edit the output of --dry-run."
+            "The backup's cluster is gone, so the new one gets default settings, with TLS and a login. "
+            "If it had much data, take another cluster's settings with -c, or edit the output of --dry-run."
         )
         return {}
     spec = {name: value for name, value in source.spec.items() if name not in _NOT_COPIED}
     if omitted := [f"spec.{name}" for name in ("backup", "service") if source.spec.get(name)]:
         note(f"The new cluster doesn't get {' and '.join(omitted)}.")
+    for section in ("tls", "auth"):
+        spec[section] = spec.get(section) or {"managed": False}  # a new cluster would get both
     if at(spec, "tls", "client"):
         note(
             f"The certificates of {source.name} are for its own names, so the new cluster gets managed ones."

@@ -274,7 +274,7 @@ async def test_new_credentials_restart_the_archiver_and_no_member(
 
 
 async def test_adding_changing_and_removing_backups_restarts_no_member() -> None:
-    world = World(1, replicas=1)
+    world = World(1, replicas=1, spec={})
     await world.settle()
     members = member_pods(world)
     world.change_spec({"backup": BACKUP})

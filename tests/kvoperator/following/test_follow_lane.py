@@ -259,7 +259,7 @@ async def test_a_promoted_cluster_without_its_status_stays_promoted() -> None:
 
 async def test_a_cluster_that_cannot_follow_gets_no_follower() -> None:
     state, reason = FollowReport(stage=Stage.NONE, revision=9), "NotEmpty"
-    world = World(1, replicas=1)
+    world = World(1, replicas=1, spec={})
     await world.settle()
     members, world.follower.state = member_pods(world), state
     world.change_spec({"follow": FOLLOW})

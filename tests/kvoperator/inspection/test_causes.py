@@ -53,7 +53,7 @@ def shown(world: World) -> tuple[str, str]:
 @pytest.mark.costly
 async def test_a_pod_that_is_stuck(reason: str, when: str) -> None:
     status, warning, words = STUCK[reason]
-    world = World(5, replicas=1) if when == "new" else await settled(1 if when == "scaled" else 3)
+    world = World(5, replicas=1, spec={}) if when == "new" else await settled(1 if when == "scaled" else 3)
     run_kubelet = world.run_kubelet
 
     def stick(pod) -> None:
@@ -85,7 +85,7 @@ async def test_an_unknown_storage_class() -> None:
 
 
 async def test_a_quota() -> None:
-    world = World(5)
+    world = World(5, spec={})
     world.max_claims = 0
     await turns(world, 12, seconds=3)
     assert "exceeded quota" in world.condition("Ready")["message"]
@@ -96,7 +96,7 @@ async def test_a_quota() -> None:
 @pytest.mark.parametrize("name", ["quota", "storageclass"])
 async def test_a_policy_that_refuses_pods(name: str) -> None:
     refusal = f"create Pod {name}-0 in StatefulSet {name} failed error: violates PodSecurity"
-    world = World(5)
+    world = World(5, spec={})
     world.run_stateful_set = lambda: None
     await turns(world, 8)
     world._warn(world.kube.find(STATEFUL_SETS, NAMESPACE, NAME), "FailedCreate", refusal)
@@ -157,7 +157,7 @@ async def test_a_lost_node() -> None:
 
 
 async def test_a_normal_start_shows_no_fault() -> None:
-    world, seen = World(21, replicas=1), set()
+    world, seen = World(21, replicas=1, spec={}), set()
     for _ in range(30):
         await turns(world, 1)
         seen.add(world.condition("Ready").get("reason"))

@@ -84,7 +84,7 @@ async def test_waking_slowly_with_one_member_last() -> None:
 
 @pytest.mark.parametrize("when", ["new", "alone", "restarted", "woken"])
 async def test_a_pod_that_never_starts_needs_a_person_after_the_deadline(when: str) -> None:
-    world = World(5) if when == "new" else await settled(1 if when == "alone" else 3)
+    world = World(5, spec={}) if when == "new" else await settled(1 if when == "alone" else 3)
     if when == "woken":
         world.change_spec({"hibernated": True})
         await turns(world, 6)

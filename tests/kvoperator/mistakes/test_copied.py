@@ -17,7 +17,7 @@ async def run(world: World, passes: int) -> str:
 
 
 async def running(image: str = "node:1") -> World:
-    world = World(1)
+    world = World(1, spec={})
     world.default_image = image
     world.restart_operator()
     await world.settle()

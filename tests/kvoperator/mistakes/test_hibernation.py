@@ -76,7 +76,7 @@ async def test_an_operation_continues_after_waking(change: dict[str, Any] | None
 
 @pytest.mark.parametrize("passes", [0, 3, 5, 7])
 async def test_a_cluster_can_sleep_before_it_is_complete(passes: int) -> None:
-    world = World(3)
+    world = World(3, spec={})
     await turns(world, passes)
     await sleep(world)
     await wake(world)

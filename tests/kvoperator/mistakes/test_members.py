@@ -136,7 +136,7 @@ async def test_a_first_member_that_the_operator_can_not_reach_is_named() -> None
     async def connect(_namespace: str, _spec: object) -> Any:
         return Unreachable()
 
-    world = World(5)
+    world = World(5, spec={})
     world.reconciler.tools.connect = connect
     await turns(world, 90)
     assert "kubectl logs demo-0 -n apps" in world.condition("Ready")["message"]

@@ -57,7 +57,7 @@ def test_a_selector_is_refused_at_once_or_stored_as_rendered(
 
 
 async def test_a_manifest_of_0_1_0_from_another_namespace_opens_nothing() -> None:
-    world = World(0)
+    world = World(0, spec={})
     own = deny(world, "deny")
     annotations = {names.ANNOTATION_IDENTITY: "live/1234"}
     cluster = world.kube.find(CLUSTERS, NAMESPACE, NAME)

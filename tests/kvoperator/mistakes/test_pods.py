@@ -45,7 +45,7 @@ async def test_without_the_members_secret_pods_still_start_and_the_status_names_
     async def connect(_namespace: str, _spec: object) -> MemberApi:
         raise MemberError("Secret demo-client does not exist")
 
-    world = World(5)
+    world = World(5, spec={})
     connect_again, world.reconciler.tools.connect = world.reconciler.tools.connect, connect
     await turns(world, 20)
     assert "demo-0" in {pod["metadata"]["name"] for pod in world.kube.all(PODS, NAMESPACE)}
@@ -139,7 +139,7 @@ async def test_hibernation_also_stops_a_pod_that_lost_its_labels() -> None:
 
 
 async def test_a_cluster_that_was_scaled_before_it_was_founded_survives_the_loss_of_its_first_pod() -> None:
-    world = World(21)
+    world = World(21, spec={})
     while world.kube.find(STATEFUL_SETS, NAMESPACE, NAME) is None:
         await world.operator_pass()
     scale_stateful_set(world, 3)
@@ -192,7 +192,7 @@ async def test_a_stateful_set_that_can_not_be_updated_stops_no_repair(
 
 
 async def test_a_missing_secret_of_the_members_is_named() -> None:
-    world = World(5)
+    world = World(5, spec={})
 
     def run_kubelet(pod: Manifest) -> None:
         waiting = {"name": names.CONTAINER, "state": {"waiting": {"reason": "ContainerCreating"}}}

@@ -20,7 +20,7 @@ from kvtest.operator.world import NAME, NAMESPACE, World
 async def test_a_volume_that_a_policy_adds_to_every_pod_restarts_no_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    world = World(21)
+    world = World(21, spec={})
     put = world.kube.put
 
     def put_with_volume(resource: ResourceType, obj: Manifest) -> Manifest:
@@ -146,7 +146,7 @@ async def test_a_stateful_set_that_is_gone_after_a_refused_change_stops_no_pass(
 
 
 async def test_a_policy_server_that_is_down_is_named() -> None:
-    world = World(5)
+    world = World(5, spec={})
     world.forbidden["apply", "statefulsets"] = 500
     await turns(world, 20)
     assert "a policy refuses to apply statefulsets" in world.condition("Ready")["message"]
@@ -158,7 +158,7 @@ async def test_a_policy_server_that_is_down_is_named() -> None:
 async def test_a_pod_without_its_secret_is_made_again_once_the_spec_names_the_right_one(
     init: Manifest,
 ) -> None:
-    world = World(5, replicas=1)
+    world = World(5, replicas=1, spec={})
     run_kubelet = world.run_kubelet
 
     def run_with_secret(pod: Manifest) -> None:
@@ -188,7 +188,7 @@ async def test_without_the_right_to_read_the_members_secrets_pods_still_start() 
 
 
 async def test_a_right_that_the_operator_lacks_is_named() -> None:
-    world = World(5)
+    world = World(5, spec={})
     world.forbidden["get", "services"] = 403
     await turns(world, 5)
     (event,) = world.kube.all(EVENTS, NAMESPACE)

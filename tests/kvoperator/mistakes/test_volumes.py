@@ -114,7 +114,7 @@ async def test_a_claim_that_was_never_bound_is_not_called_data() -> None:
 
 
 async def test_a_quota_that_refuses_the_third_volume_is_named() -> None:
-    world = World(5)
+    world = World(5, spec={})
     world.max_claims = 2
     await turns(world, 60)
     assert 'claims "data-demo-2" is forbidden: exceeded quota' in world.condition("Ready")["message"]
@@ -156,7 +156,7 @@ async def test_a_refused_growth_is_forgotten_with_the_cluster() -> None:
 
 
 async def test_a_warning_of_an_earlier_problem_is_not_given_as_the_cause_of_a_new_one() -> None:
-    world = World(5)
+    world = World(5, spec={})
     world.max_claims = 2
     await turns(world, 60)
     assert "exceeded quota" in world.condition("StorageReady")["message"]
@@ -268,7 +268,7 @@ async def test_a_scale_out_that_a_quota_holds_up_can_be_taken_back() -> None:
 
 
 async def test_a_new_cluster_gets_all_its_volumes_and_pods_at_once() -> None:
-    world = World(5)
+    world = World(5, spec={})
     while not pod_uids(world):
         await world.operator_pass()
         world.run_stateful_set()

@@ -278,7 +278,7 @@ async def test_without_dns_the_status_names_dns_and_advises_no_recovery(monkeypa
     async def observe(self: FakeMembers, endpoints: dict, *_: object) -> MemberReport:
         return MemberReport(membership=None, statuses={}, unresolved=frozenset(endpoints))
 
-    worlds = await settled(), World(1)
+    worlds = await settled(), World(1, spec={})
     monkeypatch.setattr(FakeMembers, "observe", observe)
     for world in worlds:
         await turns(world, 14, seconds=15)

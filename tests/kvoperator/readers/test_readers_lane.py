@@ -284,7 +284,7 @@ async def test_a_request_to_replace_a_reader_is_answered_with_the_way_to_do_it()
 
 
 async def test_no_reader_starts_if_the_certificate_lists_only_the_voters() -> None:
-    world = World(1, replicas=1)
+    world = World(1, replicas=1, spec={})
     world.change_spec({"readers": 1, "tls": own_secrets(world, "own")})
     times = {"now_s": world.now_s, "lifetime_s": 10**8}
     authority = make_authority("peers", **times)

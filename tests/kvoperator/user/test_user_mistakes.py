@@ -11,7 +11,7 @@ MANAGED = {"tls": {"managed": True}, "auth": {"managed": True}}
 
 
 async def test_a_user_cannot_get_the_key_of_the_members_or_choose_the_password_of_root() -> None:
-    world = World(1, replicas=1)
+    world = World(1, replicas=1, spec={})
     world.change_spec({"tls": own_secrets(world, "own")})
     await world.settle()
     add_user(world, "spy", certificateSecretRef={"name": "own-peer"})

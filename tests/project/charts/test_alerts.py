@@ -277,7 +277,7 @@ CASES = {
 
 
 async def cases_of_the_operator() -> dict[str, Case]:
-    world = World(1)
+    world = World(1, spec={})
     for _ in range(3):
         await world.operator_pass()
     cases = {

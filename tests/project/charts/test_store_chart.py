@@ -9,6 +9,7 @@ from kvnode import __version__
 from kvoperator.model.spec import parse_cluster_spec
 from kvtest.documents import ROOT
 from kvtest.helm import CHARTS, guide_blocks, make_parent, needs_helm, one, template
+from kvtest.operator.specs import OPEN
 
 pytestmark = needs_helm
 CHART = CHARTS / "kvstore"
@@ -118,7 +119,7 @@ def test_values_for_bitnamis_chart_keep_their_meaning(values: dict, config: dict
     assert one(objects, "Calls")["host"] == "release-etcd.system.svc.cluster.local:2379"
     assert one(objects, "Calls")["endpoint"] == "http://release-etcd.system.svc:2379"
     basics = {"replicas": 3, "storage": {"size": "10Gi"}, "service": {"type": "ClusterIP"}}
-    assert spec_of(objects) == {**basics, "config": config}
+    assert spec_of(objects) == {**basics, **OPEN, "config": config}
 
 
 def test_a_cluster_can_follow_the_old_etcd_and_have_backups() -> None:
@@ -126,7 +127,7 @@ def test_a_cluster_can_follow_the_old_etcd_and_have_backups() -> None:
     backup = yaml.safe_load(guide_blocks("backup.md")[0])["spec"]["backup"]
     del backup["autoRestore"]  # a standby gets its data from its source
     spec = spec_of(template(CHART, {**values, "backup": backup, "disasterRecovery": {"enabled": True}}))
-    assert (spec["follow"], spec["backup"], spec.get("auth")) == (values["spec"]["follow"], backup, None)
+    assert (spec["follow"], spec["backup"], spec["auth"]) == (values["spec"]["follow"], backup, OPEN["auth"])
 
 
 def test_a_user_of_the_parent_chart_can_change_everything(tmp_path: Path) -> None:

@@ -25,6 +25,7 @@ from kvtest.e2e.release import Release
 from kvtest.e2e.tutorial import image_values
 from kvtest.e2e.writer import Writer, start_writer
 from kvtest.helm import guide_blocks
+from kvtest.operator.specs import OPEN
 from kvtest.plugin import Plugin
 
 pytestmark = [pytest.mark.nightly, pytest.mark.alone]
@@ -160,7 +161,7 @@ def prod_writer(fleet: Fleet, environment) -> Writer:
         "timeout": "30s",
         "targetNamespace": namespace,
     }
-    spec = {"replicas": 3, "antiAffinity": "Required", "storage": {"size": "1Gi"}}
+    spec = {"replicas": 3, "antiAffinity": "Required", "storage": {"size": "1Gi"}, **OPEN}
     cluster = {"kind": "KVCluster", "metadata": {"name": PLAIN.name, "annotations": {}}, "spec": spec}
     fleet.files["flux/prod.yaml"] = [kustomization]
     fleet.files["stores/prod/store.yaml"] = [

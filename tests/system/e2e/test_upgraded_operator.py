@@ -6,7 +6,7 @@ from unittest.mock import ANY
 import pytest
 from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import CommandFailedError, eventually
+from kvtest.e2e.kubernetes import CommandFailedError, eventually, run
 from kvtest.e2e.production import install_production, plugin_in
 from kvtest.e2e.release import Release
 from kvtest.e2e.restores import ask_for_restore, create_backed_up, value_in
@@ -154,6 +154,40 @@ def test_production_and_old_names_go_up_and_back(
             }
         flags = {flag.replace("=60m", "=1h") for flag in before["old-0"][2]}
         assert set(processes()["old-0"][2]) == flags
+
+
+@pytest.mark.timeout(2400)
+def test_an_open_cluster_stays_open_until_its_owner_secures_it(
+    release: Release, released: Release, bucket, timeline
+):
+    with own_namespace(NAMESPACE, bucket) as kubernetes:
+        released.install(only_here := f"watchNamespaces={{{NAMESPACE}}}")
+        cluster = Cluster(kubernetes=kubernetes, name="open")
+        manifest = {"kind": "KVCluster", "metadata": {"name": "open"}, "spec": {"replicas": 3}}
+        kubernetes.apply(manifest | {"apiVersion": "kvcluster.dev/v1beta1"})
+        cluster.wait_settled(3, 360)
+        anonymous = Application(kubernetes, released.node_image, endpoint=cluster.endpoint)
+        anonymous.start()
+        with timeline.step(f"an open cluster of {RELEASES[-1]} is upgraded") as notes:
+            release.upgrade(only_here)
+            eventually("it warns", lambda: cluster.condition("Ready")["reason"] == "Open", 120)
+            kubernetes.patch(
+                "kvcluster", "open", {"spec": {"version": release.node_image.rpartition(":")[2]}}
+            )
+            cluster.wait_settled(3, 600)
+            assert anonymous.check(notes)["failed"] == 0
+        anonymous.stop()
+        with timeline.step("... and secured by its status's command") as notes:
+            secure, _ = cluster.resource()["status"]["advice"]["remedies"]
+            run(("bash", "-ec", secure["command"]))
+            cluster.wait_settled(3, 900)
+            create_user(cluster, "shop")
+            application = Application(kubernetes, release.node_image)
+            application.start()
+            assert application.check(notes)["failed"] == 0
+        assert cluster.schemes("client") == {"https"}
+        assert cluster.condition("AuthenticationReady")["status"] == "True"
+        assert cluster.condition("Ready")["reason"] == "AllGood"
 
 
 @pytest.mark.timeout(2400)

@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, condition, eventually
 from kvtest.e2e.standard_checks import assert_kubernetes_agrees
+from kvtest.operator.specs import OPEN
 
 TOOLS_POD = "tools"
 
@@ -25,12 +26,13 @@ class Cluster:
         return f"{pod}.{self.name}-peers.{self.kubernetes.namespace}.svc:2379"
 
     def create(self, **spec: object) -> None:
+        """The cluster has TLS or a login only if ``spec`` asks for it."""
         self.kubernetes.apply(
             {
                 "apiVersion": "kvcluster.dev/v1beta1",
                 "kind": "KVCluster",
                 "metadata": {"name": self.name},
-                "spec": spec,
+                "spec": OPEN | spec,
             }
         )
 

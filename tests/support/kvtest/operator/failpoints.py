@@ -104,7 +104,7 @@ class FailpointWorld(World):
         self.is_counting = False
         self.may_be_away = 0
         self.are_watches_late = False
-        super().__init__(1, replicas=replicas, spec=spec)
+        super().__init__(1, replicas=replicas, spec=spec or {})
 
     def begin(self, point: Point | None, *, may_be_away: int) -> None:
         self.life = Life()

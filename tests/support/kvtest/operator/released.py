@@ -49,7 +49,7 @@ def objects_of(name: str) -> list[dict]:
 def load(name: str) -> World:
     """The saved cluster, with its members running."""
     known, *objects = _lines(name)
-    world = World(0)
+    world = World(0, spec={})
     world.now_s = known["now"]
     world.kube.load((resource_of(obj), obj) for obj in objects)
     world._ids = iter(range(0x2000, 0x100000))  # the saved members have the first IDs

@@ -255,7 +255,9 @@ class ServerWorld(World):
     def __init__(self, server: ApiServer, client: KubeClient, seed: int, *, replicas: int = 3) -> None:
         self._news = asyncio.Event()
         self._watching: asyncio.Task[None] | None = None
-        super().__init__(seed, replicas=replicas, make_kube=lambda clock: ServerKube(server, client, clock))
+        super().__init__(
+            seed, replicas=replicas, spec={}, make_kube=lambda clock: ServerKube(server, client, clock)
+        )
 
     async def close(self) -> None:
         """Delete all objects, for the next world."""

@@ -7,7 +7,10 @@ from kvoperator.model.observed import Observed
 from kvoperator.model.spec import EffectiveSpec, parse_cluster_spec
 from kvoperator.model.status import Images, PreviousStatus
 
-__all__ = ["settled_spec"]
+__all__ = ["OPEN", "settled_spec"]
+
+OPEN = {"tls": {"managed": False}, "auth": {"managed": False}}
+"""The fields of a cluster that admits everybody."""
 
 
 def settled_spec(spec: Mapping[str, object], cluster: str = "demo") -> EffectiveSpec:

@@ -102,7 +102,7 @@ class TlsWorld(World):
 
     def __init__(self, seed: int, **options: Any) -> None:
         self._mounted: dict[tuple[str, str], tuple[float, dict[str, bytes]]] = {}
-        super().__init__(seed, **options)
+        super().__init__(seed, **{"spec": {}, **options})
 
     def run_controllers(self) -> None:
         run_cert_manager(self)

@@ -67,12 +67,12 @@ def _annotate_claims_early(context: Context) -> Decision | None:
 
 
 def _annotate_claims_last(context: Context) -> Decision | None:
-    """Record on the volume claims which cluster they belong to, and whether it is a standby.
+    """Record on the volume claims their cluster, its protection, and whether it is a standby.
 
     Only a later KVCluster that finds these volumes needs the annotations, so this cluster keeps reporting
     Reconciled while they are written.
     """
-    marking = marks.mark_homes(context) or marks.mark_standby(context)
+    marking = marks.mark_homes(context) or marks.mark_standby(context) or marks.mark_protection(context)
     return marking and replace(SETTLED, action=marking.action, requeue_after_s=marking.requeue_after_s)
 
 

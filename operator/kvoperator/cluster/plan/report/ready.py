@@ -14,6 +14,7 @@ from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.access import is_service_closed
 from kvoperator.cluster.plan.facts.closure import is_replaced
 from kvoperator.cluster.plan.modes.founding import is_founder_unresponsive
+from kvoperator.cluster.plan.protection import why_open
 from kvoperator.cluster.plan.report.health import ClusterHealth, ConditionState
 from kvoperator.cluster.plan.report.restore import failed_restore
 from kvoperator.model.advice import Diagnosis
@@ -135,9 +136,10 @@ def _diagnosis_of(feature: Condition) -> Diagnosis:
 def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Diagnosis]:
     """The warnings that Ready can show while it is True, most important first.
 
-    Problems come first. Within each group, False conditions come before Unknown ones, and member placement
-    comes last.
+    Problems come first, and then an open cluster. Within each group, False conditions come before Unknown
+    ones, and member placement comes last.
     """
+    openness = why_open(context.spec, context.observed)
     for feature in sorted(
         ranked,
         key=lambda condition: (
@@ -145,6 +147,8 @@ def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Diagnos
             condition.status != "False" or condition.has(Trait.QUIET),
         ),
     ):
+        if openness and not feature.is_problem:
+            yield openness
         is_backup_pending = feature.type == ConditionType.BACKUP_READY and feature.reason == Reason.PENDING
         if is_backup_pending and context.spec.backup:
             yield Diagnosis(Reason.BACKUP_PENDING, feature.message)

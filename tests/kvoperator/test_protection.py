@@ -1,0 +1,166 @@
+"""A new cluster gets TLS and a login, and existing data keeps the protection that it had."""
+
+import json
+
+import pytest
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES
+from kvoperator.model import names
+from kvoperator.model.restore import ACCESS, Access, Failure
+from kvtest.operator.mistakes import annotate, pod_uids, settled, the_cluster, turns
+from kvtest.operator.restores import RestoringWorld
+from kvtest.operator.world import NAME, NAMESPACE, World
+
+MANAGED = {"managed": True}
+SECURE = {"tls": MANAGED, "auth": MANAGED}
+TARGET = {"s3": {"bucket": "backups"}}
+
+
+def choices(world):
+    return {name: value for name, value in the_cluster(world)["spec"].items() if name in SECURE}
+
+
+def leave_out(world, *sections):
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: [one["spec"].pop(name) for name in sections])
+
+
+def new_world(kind=World, **spec):
+    world = kind(1, replicas=1, spec=None)
+    world.change_spec(spec)
+    return world
+
+
+def schemes(world):
+    flags = (flag for pod in world.kube.all(PODS, NAMESPACE) for flag in pod["spec"]["containers"][0]["args"])
+    urls = (flag.partition("=")[2] for flag in flags if flag.startswith("--listen-client-urls"))
+    return {url.partition(":")[0] for listed in urls for url in listed.split(",")}
+
+
+async def recreate(world):
+    """Delete the KVCluster, and apply the README's manifest."""
+    live = the_cluster(world)
+    await world.kube.delete(CLUSTERS, NAMESPACE, NAME, uid=live["metadata"]["uid"])
+    await turns(world, 40)
+    metadata = {"name": NAME, "namespace": NAMESPACE}
+    spec = {name: live["spec"][name] for name in ("replicas", "storage")}
+    world.kube.put(
+        CLUSTERS, {"apiVersion": live["apiVersion"], "kind": live["kind"], "metadata": metadata, "spec": spec}
+    )
+    await turns(world, 3)
+    assert world.condition("Ready")["reason"] == "ForeignVolume"
+
+
+@pytest.mark.parametrize(
+    "spec", [{}, {"auth": {}}, {"tls": {"managed": False}}, {"auth": {"managed": False}}], ids=str
+)
+async def test_a_new_cluster_gets_what_its_manifest_leaves_out(spec):
+    world = new_world(**spec)
+    wanted = SECURE | {name: value for name, value in spec.items() if value}
+    for _ in range(60):
+        await turns(world, 1)
+        assert schemes(world) <= {"https" if wanted["tls"]["managed"] else "http"}
+        if world.kube.find(SERVICES, NAMESPACE, NAME):
+            assert world.accounts.is_enabled == wanted["auth"]["managed"]
+    assert world.is_settled()
+    assert choices(world) == wanted
+
+
+@pytest.mark.parametrize(("choice", "scheme"), [(0, "https"), (1, "http")], ids=["secure", "open"])
+async def test_a_running_open_cluster_stays_open_until_its_owner_chooses(choice, scheme):
+    world = await settled()
+    pods = pod_uids(world)
+    leave_out(world, "tls", "auth")
+    await turns(world, 30)
+    assert (world.condition("Ready")["status"], world.condition("Ready")["reason"]) == ("True", "Open")
+    assert (choices(world), pod_uids(world)) == ({}, pods)
+
+    command = world.status()["advice"]["remedies"][choice]["command"]
+    assert command in world.condition("Ready")["message"]
+    world.change_spec(json.loads(command.split("'")[1])["spec"])
+    await world.settle()
+    assert world.condition("Ready")["reason"] == "AllGood"
+    assert (schemes(world), world.accounts.is_enabled) == ({scheme}, scheme == "https")
+
+
+async def test_client_certificates_alone_are_not_open():
+    world = await settled(tls=MANAGED)
+    leave_out(world, "auth")
+    await turns(world, 5)
+    assert world.condition("Ready")["reason"] == "AllGood"
+
+
+@pytest.mark.parametrize("spec", [{}, {"tls": MANAGED}, {"auth": MANAGED}, SECURE], ids=str)
+async def test_adopted_volumes_keep_their_protection(spec):
+    world = await settled()
+    world.change_spec(spec)
+    await world.settle()
+    await turns(world, 5)
+    cluster_id, authority = (
+        world.status()["clusterID"],
+        world.kube.find(SECRETS, NAMESPACE, f"{NAME}-client-ca"),
+    )
+    await recreate(world)
+    annotate(world, names.ANNOTATION_ADOPT_VOLUMES, cluster_id)
+    await world.settle()
+    assert (choices(world), world.accounts.is_enabled) == (spec, "auth" in spec)
+    assert schemes(world) == {"https" if "tls" in spec else "http"}
+    if authority:
+        assert world.kube.find(SECRETS, NAMESPACE, f"{NAME}-client-ca")["data"] == authority["data"]
+
+
+async def test_a_cluster_that_gives_up_open_volumes_is_new():
+    world = await settled()
+    await recreate(world)
+    assert choices(world) == {}
+    world.cluster = None
+    for claim in world.kube.all(CLAIMS, NAMESPACE):
+        await world.kube.delete(CLAIMS, NAMESPACE, claim["metadata"]["name"], uid=claim["metadata"]["uid"])
+    await turns(world, 10)
+    assert (choices(world), schemes(world)) == (SECURE, {"https"})
+
+
+def access_of_restore(world):
+    (pod,) = world.kube.all(PODS, NAMESPACE)
+    return next(one["value"] for one in pod["spec"]["initContainers"][0]["env"] if one["name"] == ACCESS)
+
+
+@pytest.mark.parametrize(
+    ("spec", "access"),
+    [
+        ({"backup": {"continuous": True, "autoRestore": True, "target": TARGET}}, Access.MANAGED_UNLESS_OPEN),
+        ({"bootstrap": {"restore": {"archive": TARGET}}}, Access.MANAGED_UNLESS_OPEN),
+        ({"bootstrap": {"restore": {"archive": TARGET | {"folder": "other/demo"}}}}, Access.MANAGED),
+        ({"bootstrap": {"restore": {"archive": TARGET}}, "auth": MANAGED}, Access.MANAGED),
+    ],
+    ids=["autoRestore", "own archive", "copy", "chosen"],
+)
+async def test_only_defaults_yield_to_the_clusters_own_open_backup(spec, access):
+    world = new_world(RestoringWorld, **spec)
+    world.agent_error = "not yet"
+    await turns(world, 10)
+    assert (choices(world), access_of_restore(world)) == (SECURE, access)
+
+
+async def test_a_restored_open_cluster_stays_open():
+    world = new_world(RestoringWorld, bootstrap={"restore": {"archive": TARGET}})
+    world.agent_error, world.agent_code = "the backup has no login", Failure.OPEN_BACKUP
+    await turns(world, 30)
+    assert (access_of_restore(world), world.processes) == (Access.NONE, {})
+    world.agent_error = ""
+    await world.settle()
+    assert (choices(world), schemes(world), world.accounts.is_enabled) == ({}, {"http"}, False)
+    assert world.condition("Ready")["reason"] == "Open"
+
+
+@pytest.mark.parametrize(("scheme", "wanted"), [("http", {}), ("https", {"tls": MANAGED})])
+async def test_a_standby_has_tls_like_its_source(scheme, wanted):
+    world = new_world(follow={"endpoints": [f"{scheme}://source:2379"]})
+    await turns(world, 10)
+    assert (choices(world), schemes(world)) == (wanted, {scheme})
+
+
+@pytest.mark.parametrize("tls", [{"managed": False}, MANAGED | {"clientAuth": "None"}], ids=str)
+async def test_an_open_copy_of_a_protected_source_is_refused(tls):
+    world = new_world(tls=tls, follow={"endpoints": ["https://source:2379"], "tls": {"secretName": "source"}})
+    await turns(world, 10)
+    assert "follow.tls" in world.condition("SpecInvalid")["message"]
+    assert not pod_uids(world)
