@@ -82,6 +82,7 @@ nav:
       - docs/guides/applications.md
       - docs/guides/recipes.md
       - docs/guides/languages.md
+      - docs/guides/patroni-coredns.md
       - docs/guides/failures.md
       - docs/guides/local-cluster.md
       - docs/guides/console.md

@@ -28,8 +28,7 @@ ON_KUBERNETES = (
         "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace"
         " -f kvcluster-values.yaml --wait"
     ),  # as in the tutorial
-    "kubectl get kvcluster",
-    "kubectl exec demo-0 -- kvctl --endpoints demo:2379 put hello world",
+    "kubectl apply -f - <<END",
     # backup.md and restore.md
     "kubectl create secret generic backup --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...",  # noqa: E501
     "kubectl kv status demo",
@@ -52,7 +51,7 @@ ON_KUBERNETES = (
     # network.md; tests/system/e2e/test_firewall.py makes this check
     "kubectl run outsider --rm -i --restart=Never --image=busybox -- \\",
     # the blocks of backup.md and restore.md that tests/system/e2e/test_backups.py runs
-    "kubectl wait kvcluster/demo --for=condition=BackupReady --timeout=5m",
+    "kubectl patch kvcluster demo --type=merge --patch-file backup.yaml",
     "kubectl annotate kvcluster demo --overwrite kvcluster.dev/backup-now=before-upgrade",
     "kubectl wait kvcluster/demo --for=condition=Ready --timeout=10m",
     # tls.md, which tests/system/e2e/test_tls_guide.py runs

@@ -80,7 +80,9 @@ def pod(name: str, image: str, command: list[str] | None) -> JsonObject:
 
 def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environment, timeline: Timeline):
     with timeline.step("KVCluster with TLS and authentication, KVUser, and a pod's first write"):
-        workload.apply(*yaml.safe_load_all(guide("yaml")[0]))
+        cluster = {"kind": "KVCluster", "metadata": {"name": "store"}, "spec": {}}
+        user = yaml.safe_load(guide("yaml")[0])
+        workload.apply(cluster | {"apiVersion": user["apiVersion"]}, user)
         follow_guide(workload, "wait")
         application = pod("shop", environment.node_image, ["python", "-c", APPLICATION])
         del application["spec"]["containers"][0]["envFrom"]
@@ -114,6 +116,7 @@ def test_a_new_password_fails_no_request(workload: Kubernetes, timeline: Timelin
     eventually("the grace period is over", lambda: secret(workload, "shop")["username"] == "shop", 120)
     with pytest.raises(CommandFailedError, match="authentication failed"):
         workload.execute(*with_old_password)
+    assert workload.get("kvuser", "shop")["status"]["stalePods"] == ["shop", "shop-etcdctl"]
     count = progress(workload)["count"]
     eventually("the application goes on", lambda: progress(workload)["count"] > count + 20, 60)
     workload.kubectl("annotate", "pod", "shop", "refresh=now")  # the kubelet then updates the files at once

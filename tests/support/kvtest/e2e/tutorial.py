@@ -1,4 +1,4 @@
-"""Runs the commands of the tutorial for Kubernetes, and compares what they print with the page."""
+"""Runs the commands of the README and the tutorial for Kubernetes, and compares what they print."""
 
 import json
 import re
@@ -51,6 +51,22 @@ def steps(document: str = PAGE) -> list[Step]:
     ]
 
 
+def readme_steps() -> tuple[Step, Step, Step]:
+    """Install the operator; create the cluster and its user; write and read from a pod."""
+    first, query = (step for step in steps("README.md") if step.commands.startswith(("helm", "kubectl")))
+    install, _, create = first.commands.partition("\n")
+    return (
+        Step(install, "...\nSTATUS: deployed\n..."),
+        Step(create, "..."),
+        Step(query.commands, "...\nOK\nworld"),
+    )
+
+
+def in_namespace(namespace: str) -> str:
+    """A prelude for `Step.check`."""
+    return f'kubectl() {{ command kubectl -n {namespace} "$@"; }}'
+
+
 def image_values(release: Release) -> dict[str, dict[str, str]]:
     values = {}
     for field, image in (("image", release.operator_image), ("defaultImage", release.node_image)):
@@ -60,10 +76,10 @@ def image_values(release: Release) -> dict[str, dict[str, str]]:
 
 
 def install_operator(release: Release, folder: Path) -> None:
-    """The first step. All tests share its operator."""
+    """The README's first command. All tests share its operator."""
     (folder / "kvcluster-values.yaml").write_text(json.dumps(image_values(release)))
     (folder / "charts").symlink_to(ROOT / "charts")
-    steps()[0].check(f"cd '{folder}'")
+    readme_steps()[0].check(f"cd '{folder}'")
     release.wait_rolled_out()
 
 
