@@ -369,6 +369,7 @@ def test_standbys_are_promoted(kv: Plugin, other: Cluster):
         "it has the key", lambda: "kept" in kv("get", "heritage", "--consistency=s", "-c", "forced"), 60
     )
     assert "are lost" in kv.error("promote", "forced", "--force")
+    elder.annotate("ignored-standbys", f"{workload.namespace}/forced")  # or the operator fences it
     kv("promote", "forced", "--force", "--yes", "--timeout=3m")
     kv("promote", "spare", "--yes", "--timeout=3m")
     for name in ("forced", "spare"):
