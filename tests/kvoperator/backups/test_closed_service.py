@@ -1,11 +1,13 @@
 """Clients are kept from a cluster that another has replaced, and from a new one beside an older archive."""
 
 import pytest
-from kvoperator.clients.kube import CLUSTERS, PODS, SERVICES
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SERVICES
+from kvoperator.errors import KubeUnavailableError
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.model.names import LABEL_SERVING, headless_name
 from kvtest.operator import advice
 from kvtest.operator.archiver import POD
+from kvtest.operator.drills import until
 from kvtest.operator.mistakes import settled, turns
 from kvtest.operator.specs import settled_spec
 from kvtest.operator.world import NAME, NAMESPACE, World
@@ -141,6 +143,22 @@ async def test_a_new_cluster_beside_an_archive_serves_nobody_until_its_owner_dec
     assert "--in-place --archive c0ffee" in advice.remedies(world)[0]["command"]
     world.archiver.overrides = {}  # the archiver leaves out what the spec ignores
     await follow_advice_to_keep_it(world)
+
+
+async def test_a_new_cluster_stays_closed_if_its_volumes_are_made_before_its_backups_are_looked_at(
+    monkeypatch,
+):
+    async def fail(*_):
+        raise KubeUnavailableError("the API server is slow", code=503)
+
+    world = World(1, replicas=1, spec={"backup": BACKUP})
+    world.archiver.overrides = {"other_archives": {"c0ffee": "until yesterday"}}
+    with monkeypatch.context() as patch:
+        patch.setattr("kvoperator.cluster.lanes.backup.lane._observe", fail)
+        await until(world, "it has a volume", lambda: list(world.kube.all(CLAIMS, NAMESPACE)))
+    for _ in range(50):
+        await turns(world, 1)
+        assert not is_open(world)
 
 
 async def test_a_new_cluster_says_that_it_waits_for_its_bucket():

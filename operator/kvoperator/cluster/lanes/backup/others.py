@@ -12,6 +12,7 @@ from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.closure import awaits_archives
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.remedies import by_annotating, by_patch
+from kvoperator.manifests.workload import STATE_NEW
 from kvoperator.model.advice import Diagnosis, Outcome, Remedy, advise, as_word
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
@@ -58,7 +59,8 @@ def _is_unsure(report: ArchiverReport) -> bool:
 def _may_replace_lost_cluster(context: Context) -> bool:
     """Whether the cluster is new, and nothing has looked into its backup target. autoRestore would have."""
     spec, observed = context.spec, context.observed
-    is_new = observed.status.cluster_id is None and not observed.claims
+    has_older_claim = any(claim.created_s < observed.created_s for claim in observed.claims)
+    is_new = context.initial_state == STATE_NEW and not has_older_claim
     return is_new and spec.follow is None and not (spec.backup and spec.backup.has_auto_restore)
 
 
