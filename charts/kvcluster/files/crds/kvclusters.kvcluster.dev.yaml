@@ -1930,7 +1930,7 @@ spec:
                         encryption:
                           type: object
                           required: [secretName]
-                          description: Encrypts the file with age. By default, it is not encrypted.
+                          description: Encrypts the file with age. The default is the key of the cluster's backups, if any.
                           properties:
                             secretName:
                               type: string
