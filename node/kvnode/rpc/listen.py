@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from kvnode.config.urls import Url
+from kvnode.net.descriptors import first_reserved
 from kvnode.net.sockets import remove_stale_socket
 from kvnode.system import TCP_KEEPIDLE
 
@@ -23,9 +24,6 @@ _BACKLOG = 1024
 #: and so etcd's).  So a lost watcher is noticed within minutes, not hours.
 _TCP_KEEPALIVE = ((TCP_KEEPIDLE, 15), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 9))
 
-
-#: File descriptors that clients can't use: for storage, for peers, and for reloading files.
-_RESERVED_DESCRIPTORS = 200
 #: Refused clients are logged at most this often.
 _REFUSALS_INTERVAL_S = 10.0
 
@@ -113,10 +111,7 @@ class _ConnectionLimit:
     """Accepts clients while enough file descriptors are left for everything else."""
 
     def __init__(self) -> None:
-        limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        #: The lowest reserved descriptor.  The kernel always assigns the lowest free number, so a connection
-        #: gets a reserved descriptor only when all lower ones are in use.
-        self._first_reserved = limit - min(_RESERVED_DESCRIPTORS, limit // 3)
+        self._first_reserved = first_reserved()
         self._logged_s = -_REFUSALS_INTERVAL_S
 
     def admits(self, transport: Any) -> bool:
