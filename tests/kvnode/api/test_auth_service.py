@@ -306,6 +306,19 @@ async def test_waiting_logins_fail_when_the_member_stops() -> None:
         await passwords.hashed("another", FLOW)
 
 
+async def test_a_login_that_is_given_up_during_the_stop_leaves_no_error_behind() -> None:
+    passwords, before = Passwords(8), asyncio.all_tasks()
+    login = asyncio.ensure_future(passwords.matches("ann", "wrong", None, b"host"))
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    (comparison,) = asyncio.all_tasks() - before - {login}
+    passwords._is_closed = True
+    login.cancel()
+    await asyncio.wait([login, comparison])
+    assert comparison.cancelled()
+    passwords.close()
+
+
 async def test_requests_that_wait_while_auth_is_enabled_are_checked_again() -> None:
     async with secured() as member:
         await member.administer("AuthDisable", pb.AuthDisableRequest())

@@ -167,7 +167,8 @@ class Passwords:
                     )
                 return await asyncio.get_running_loop().run_in_executor(self._threads, work)
         except asyncio.CancelledError:
-            if self._is_closed:
+            # ``close`` cancels the work, and not the task that awaits it.
+            if self._is_closed and not ((task := asyncio.current_task()) and task.cancelling()):
                 raise StoppedError from None
             self.window.expire(0.0)  # frees the places of clients that have left
             raise

@@ -23,7 +23,7 @@ __all__ = ["SimpleTokens", "Tokens", "make_tokens"]
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _PREFIX_LETTERS: Final = 16
 #: The memory of a simple token, with a user name of typical length.
-_TOKEN_BYTES: Final = 400
+_TOKEN_BYTES: Final = 700
 
 
 class Tokens(Protocol):
@@ -87,10 +87,13 @@ class SimpleTokens:
 
     All have the same TTL, counted from their last use.  So in LRU order the expired tokens are at the front,
     and no timer is needed.  A copy from a peer may stay in memory for up to a TTL after it has expired.
+
+    Above ``max_bytes``, the token that has been idle longest expires early, and its client logs in again.
     """
 
-    def __init__(self, ttl_s: float, now_s: Callable[[], float]) -> None:
+    def __init__(self, ttl_s: float, now_s: Callable[[], float], max_bytes: int) -> None:
         self.ttl_s = ttl_s
+        self._max_tokens = max_bytes // _TOKEN_BYTES
         self._now_s = now_s
         #: Every login that was committed before this time has been applied.
         self.caught_up_s = -inf
@@ -210,13 +213,13 @@ class SimpleTokens:
         now_s = self._now_s()
         while self._tokens:
             token, (_, _, expires_s) = next(iter(self._tokens.items()))
-            if expires_s > now_s:
+            if expires_s > now_s and len(self._tokens) <= self._max_tokens:
                 return
             self._drop(token)
 
 
-def make_tokens(config: NodeConfig, now_s: Callable[[], float]) -> Tokens:
-    """Return the kind of tokens that ``--auth-token`` asks for.
+def make_tokens(config: NodeConfig, now_s: Callable[[], float], share_bytes: int) -> Tokens:
+    """Return the kind of tokens that ``--auth-token`` asks for; ``share_bytes`` is as in ``has_room``.
 
     Raises:
         StartError: The keys for signed tokens can't be used.
@@ -226,4 +229,4 @@ def make_tokens(config: NodeConfig, now_s: Callable[[], float]) -> Tokens:
         from kvnode.server.auth.jwt import JwtTokens
 
         return JwtTokens(config.auth_token)
-    return SimpleTokens(config.auth_token_ttl_s, now_s)
+    return SimpleTokens(config.auth_token_ttl_s, now_s, 4 * share_bytes)

@@ -22,7 +22,7 @@ def clock():
 
 @pytest.fixture
 def tokens(clock):
-    return SimpleTokens(TTL_S, lambda: clock.now_s)
+    return SimpleTokens(TTL_S, lambda: clock.now_s, 2**30)
 
 
 def test_the_prefix_of_a_token_has_sixteen_random_letters(tokens):
@@ -113,3 +113,12 @@ def test_tokens_may_be_missing_after_a_snapshot_but_not_after_auth_was_off(token
     tokens.clear()
     tokens.apply([TokenAssigned("alice", "def.8", "id")])
     assert [tokens.may_lack(token) for token in ("abc.7", "def.8")] == [True, False]
+
+
+def test_long_lived_tokens_take_bounded_memory_and_those_in_use_stay(clock):
+    tokens = SimpleTokens(TTL_S, lambda: clock.now_s, 70_000)
+    for number in range(1000):
+        tokens.apply([TokenAssigned("alice", f"abc.{number}", "id")])
+        assert tokens.caller("abc.0", 1) is not None
+    assert len(tokens) <= 101
+    assert (tokens.caller("abc.1", 1), tokens.caller("abc.999", 1)) == (None, Caller("alice", 1))

@@ -120,7 +120,7 @@ class LocalMember:
         self.proposals = 0
         #: Seconds added to the loop's clock, to let tokens expire.
         self.elapsed_s = 0.0
-        self.tokens = make_tokens(self.config, lambda: self._loop.time() + self.elapsed_s)
+        self.tokens = make_tokens(self.config, lambda: self._loop.time() + self.elapsed_s, 2**23)
         log = LogStore.create(MemoryEngine(), genesis, state_generation="1")
         raft = RaftConfig(
             member_id=MEMBER_ID, random_ticks=max, applied_index=genesis.index, conf_state=genesis.conf_state
