@@ -68,7 +68,7 @@ class LeaseLife(NamedTuple):
 
 
 class Lease:
-    """One lease.  ``expiry_s`` is a time of the leader's clock, and None on other members."""
+    """One lease.  ``expiry_s`` is a time of the leader's clock; None until that has started."""
 
     __slots__ = ("expiry_s", "first_key", "id", "keys", "last_key", "passed_check", "remaining_s", "ttl_s")
 
@@ -105,6 +105,9 @@ class Lessor:
         self._new_leases: list[Lease] = []
         #: The time at that call.
         self._now_s = 0.0
+        #: The steps that start the older leases' clocks after ``promote``, and when those clocks begin.
+        self._starting: Steps[None] | None = None
+        self._start_s = 0.0
         #: When to check each lease for expiry.  Renewals don't update this queue, so ``expired`` requeues
         #: renewed leases.  It also requeues expired leases, to retry their revocation.
         self._expiries: Deadlines[Lease] = Deadlines()
@@ -269,6 +272,8 @@ class Lessor:
     def promote(self, now_s: float, extend_s: float) -> None:
         """Start the clocks of all leases, with the remaining time of the last checkpoint or the full TTL.
 
+        With many leases, ``continue_promotion`` does most of the work.
+
         Args:
             now_s: the time of a monotonic clock, the same one in every call.
             extend_s: added to each lease, because clients could not renew during the election.  It must be at
@@ -277,23 +282,48 @@ class Lessor:
         self.is_primary = True
         self._now_s = now_s
         self._new_leases.clear()
-        ordered = sorted(self._leases.values(), key=lambda lease: lease.id)
-        ordered.sort(key=lambda lease: lease.remaining_s or lease.ttl_s)
+        self._expiries, self._checkpoints = Deadlines(), Deadlines()
+        self._checkpointing = {}
+        self._start_s = now_s + extend_s
+        self._starting = self._start_old_clocks(list(self._leases.values()), now_s)
+        self.continue_promotion()
+
+    def continue_promotion(self) -> bool:
+        """Start some more clocks, and return whether any are left.  Until then, those leases don't expire.
+
+        Starting a million at once would take so long that the others would elect the next leader.
+        """
+        if self._starting is not None and next(self._starting, False) is False:
+            self._starting = None
+        return self._starting is not None
+
+    def _start_old_clocks(self, leases: list[Lease], now_s: float) -> Steps[None]:
+        ordered: list[Lease] = yield from sort_in_steps(leases, _remaining_and_id)
         expiries: list[float] = []
         for position, lease in enumerate(ordered):
-            expiry_s = now_s + extend_s + (lease.remaining_s or lease.ttl_s)
+            expiry_s = self._start_s + (lease.remaining_s or lease.ttl_s)
             if position >= EXPIRIES_PER_S:
                 expiry_s = max(expiry_s, expiries[position - EXPIRIES_PER_S] + 1.0)
             expiries.append(expiry_s)
-            lease.expiry_s = expiry_s
-        self._expiries, self._checkpoints = Deadlines(), Deadlines()
-        self._checkpointing = {}
-        for lease in ordered:
+            if lease.expiry_s is None and self._leases.get(lease.id) is lease:
+                lease.expiry_s = expiry_s
+                self._schedule(lease, now_s)
+            if (position + 1) % ITEMS_PER_STEP == 0:
+                yield None
+
+    def _running(self, lease_id: int, now_s: float) -> Lease | None:
+        """Return the lease.  If its clock hasn't had its turn since ``promote``, start it now."""
+        self._check_primary(now_s)
+        lease = self._leases.get(lease_id)
+        if lease is not None and lease.expiry_s is None:
+            lease.expiry_s = max(self._start_s, now_s) + (lease.remaining_s or lease.ttl_s)
             self._schedule(lease, now_s)
+        return lease
 
     def demote(self) -> None:
         """Stop all clocks, because this member no longer leads."""
         self.is_primary = False
+        self._starting = None
         self._new_leases.clear()
         self._expiries, self._checkpoints = Deadlines(), Deadlines()
         self._checkpointing.clear()
@@ -337,8 +367,7 @@ class Lessor:
         Raises:
             NotPrimaryError: ask the leader.
         """
-        self._check_primary(now_s)
-        lease = self._leases.get(lease_id)
+        lease = self._running(lease_id, now_s)
         if lease is None or lease.expiry_s is None or lease.expiry_s <= now_s:
             return 0
         # Keep the extension that a lease got at a change of leader.
@@ -410,16 +439,19 @@ class Lessor:
                 self._checkpointing[lease_id] = count - 1
 
     def time_to_live(self, lease_id: int, now_s: float, *, with_keys: bool = True) -> LeaseLife | None:
-        """Return the TTL, remaining time and keys of a lease; None if it is gone or has expired.
+        """Return the TTL, remaining time and keys of a lease; None if it is gone.
+
+        An expired lease has 0 s left until it is revoked, because the next leader would restart its clock.
 
         Raises:
             NotPrimaryError: ask the leader.
         """
-        self._check_primary(now_s)
-        lease = self._leases.get(lease_id)
-        if lease is None or lease.expiry_s is None or lease.expiry_s <= now_s:
+        lease = self._running(lease_id, now_s)
+        if lease is None or lease.expiry_s is None:
             return None
-        return LeaseLife(lease.ttl_s, int(lease.expiry_s - now_s), tuple(lease.keys) if with_keys else ())
+        return LeaseLife(
+            lease.ttl_s, max(0, int(lease.expiry_s - now_s)), tuple(lease.keys) if with_keys else ()
+        )
 
     def next_expiry_s(self) -> float | None:
         """Return the earliest time at which ``expired`` may return a lease; None if no clock runs."""
@@ -458,6 +490,10 @@ class Lessor:
 
 def _has_clock(lease: Lease) -> bool:
     return lease.expiry_s is not None
+
+
+def _remaining_and_id(lease: Lease) -> tuple[int, int]:
+    return lease.remaining_s or lease.ttl_s, lease.id
 
 
 def _expiry_and_id(now_s: float, lease: Lease) -> tuple[float, int]:

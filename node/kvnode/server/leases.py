@@ -12,7 +12,7 @@ import struct
 from collections.abc import Callable, Collection, Sequence
 
 from kvnode.apply.commands import CommandKind, encode_lease_ids
-from kvnode.base.scheduler import this_scheduler
+from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import ITEMS_PER_STEP, slices_of
 from kvnode.config.node import NodeConfig
 from kvnode.pb.rpc_pb2 import LeaseCheckpointRequest, LeaseTimeToLiveResponse
@@ -32,11 +32,17 @@ __all__ = ["Leases", "check_keys_fit"]
 
 #: Gets a lease's new TTL, or an error.
 RenewCallback = Callable[[int | KvError], object]
+#: A lease, who gets the answer, and for how long it has been ``_UNDECIDED``.
+_Asked = tuple[int, RenewCallback, float]
 
 _TTL = struct.Struct(">q?")
 
 #: Maximum number of leases that one call renews; its answer then has a few kilobytes.
 RENEW_BATCH = 1000
+#: In place of a TTL: the lease has expired, but isn't revoked yet.  The client must not learn that, because
+#: its keys still exist, and the next leader would restart its clock.  So the member asks again after a pause.
+_UNDECIDED = -1
+_ASK_AGAIN_S = 0.05
 
 #: How often the leader checks for expired leases.
 CHECK_S = 0.5
@@ -90,7 +96,7 @@ class Leases:
         self._loop = asyncio.get_running_loop()
         self._timeout_s = config.request_timeout_s
         #: Renewals that arrived in this turn of the event loop; they go to the leader together.
-        self._renewals: list[tuple[int, RenewCallback]] = []
+        self._renewals: list[_Asked] = []
         #: Keeps the tasks alive, because the loop holds only weak references to them.
         self._tasks: set[asyncio.Task[None]] = set()
         #: Only one entry with expired leases is under way, or clients' writes would wait behind them all.
@@ -100,39 +106,45 @@ class Leases:
 
     # For clients of this member.
 
-    def renew(self, lease_id: int, done: RenewCallback) -> None:
+    def renew(self, lease_id: int, done: RenewCallback, waited_s: float = 0.0) -> None:
         """Renew a lease.
 
         Args:
             lease_id: The lease.
             done: Gets the new TTL in seconds (0 if there is no such lease), or an error if no leader answered
                 in time.
+            waited_s: How long the call has waited for the lease's revocation.
         """
         if not self._renewals:
             task = self._loop.create_task(self._renew(self._renewals))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
-        self._renewals.append((lease_id, done))
+        self._renewals.append((lease_id, done, waited_s))
         if len(self._renewals) >= RENEW_BATCH:
             self._renewals = []
 
-    async def _renew(self, batch: Sequence[tuple[int, RenewCallback]]) -> None:
+    async def _renew(self, batch: Sequence[_Asked]) -> None:
         self._renewals = []  # later renewals must not join a batch that is under way
         try:
             body = await self._calls.ask_leader(
                 "lease_renew",
-                _encode_numbers([lease_id for lease_id, _ in batch]),
+                _encode_numbers([lease_id for lease_id, _, _ in batch]),
                 should_retry=is_unavailable,
                 retries_on_leader_change=True,
             )
         except BaseException as error:
-            for _, done in batch:
+            for _, done, _ in batch:
                 tell(done, error if isinstance(error, KvError) else RequestTimeoutError(), unexpected)
             if not isinstance(error, KvError):
                 raise
             return
-        for (_, done), ttl_s in zip(batch, _decode_numbers(body), strict=True):
-            tell(done, ttl_s, unexpected)
+        for (lease_id, done, waited_s), ttl_s in zip(batch, _decode_numbers(body), strict=True):
+            if ttl_s != _UNDECIDED:
+                tell(done, ttl_s, unexpected)
+            elif waited_s < self._timeout_s:
+                self._loop.call_later(_ASK_AGAIN_S, self.renew, lease_id, done, waited_s + _ASK_AGAIN_S)
+            else:
+                tell(done, RequestTimeoutError(), unexpected)
 
     async def time_to_live(self, lease_id: int, keys: bool) -> LeaseTimeToLiveResponse:
         """Return the lease's times and, if asked, its keys.  TTL -1 means that there is no such lease.
@@ -153,7 +165,7 @@ class Leases:
     # As leader.
 
     async def _answer_renewals(self, payload: bytes) -> bytes:
-        """Restart the leases' countdown and return each TTL, or 0 for a lease that is gone."""
+        """Renew the leases and return each TTL: 0 for a lease that is gone, or ``_UNDECIDED``."""
         lease_ids = _decode_numbers(payload)
         renewal = Renewal(self._consensus.replica, lease_ids, self._loop.time())
         if renewal.checkpointed:
@@ -171,7 +183,13 @@ class Leases:
             await asyncio.sleep(CHECK_S)
             raise refusal
         self._stats.lease_renewed += sum(ttl_s > 0 for ttl_s in ttls_s)
-        return _encode_numbers(ttls_s)
+        lessor = self._state.applier.lessor
+        return _encode_numbers(
+            [
+                ttl_s or (_UNDECIDED if lease_id in lessor else 0)
+                for lease_id, ttl_s in zip(lease_ids, ttls_s, strict=True)
+            ]
+        )
 
     def _is_final(self, lease_ids: Sequence[int], ttls_s: Sequence[int]) -> bool:
         """Whether a renewal would get the same answer after all committed entries.
@@ -223,6 +241,9 @@ class Leases:
             if self._is_revoking:
                 pause_s = PAUSE_S
                 continue
+            if self._state.applier.lessor.continue_promotion():
+                await self._finish_promotion()
+                continue
             lessor = self._state.applier.lessor
             now_s = self._loop.time()
             expired = lessor.expired(now_s, REVOKE_BATCH, limit_keys=REVOKE_KEYS)
@@ -242,6 +263,10 @@ class Leases:
                     await self._checkpoint(due)
                 except KvError as error:
                     log.info("could not save the remaining time of %d leases: %s", len(due), error)
+
+    async def _finish_promotion(self) -> None:
+        while self._state.applier.lessor.continue_promotion():
+            await this_scheduler().pause(Priority.UPKEEP)
 
     def _revoked(self, result: object) -> None:
         self._is_revoking = False

@@ -168,7 +168,7 @@ def test_a_renewal_never_shortens_the_time():
 def test_an_expired_lease_can_not_be_renewed():
     world = World(10)
     world.lessor.promote(0.0, 0.0)
-    assert (world.lessor.renew(1, 10.0), world.lessor.time_to_live(1, 10.0)) == (0, None)
+    assert (world.lessor.renew(1, 10.0), world.lessor.time_to_live(1, 12.0)) == (0, LeaseLife(10, 0, ()))
     assert (world.lessor.renew(7, 0.0), world.lessor.time_to_live(7, 0.0)) == (0, None)
 
 
@@ -198,6 +198,8 @@ def test_the_number_of_leases_that_expire_at_once_is_limited():
 def test_after_a_change_of_leader_leases_expire_gradually():
     world = World(*([5] * (2 * EXPIRIES_PER_S + 1)))
     world.lessor.promote(0.0, 0.0)
+    while world.lessor.continue_promotion():
+        pass
     counts = [len(world.lessor.expired(second, 10**6)) for second in (5.0, 6.0, 7.0)]
     assert counts == [EXPIRIES_PER_S, EXPIRIES_PER_S, 1]
 
@@ -323,3 +325,26 @@ def test_the_number_of_keys_that_expire_at_once_is_limited():
     assert len(world.lessor.expired(11.0, 100, limit_keys=250)) == 3
     assert len(world.lessor.expired(11.0, 100, limit_keys=250)) == 3
     assert world.lessor.expired(11.0, 100, limit_keys=250) == []
+
+
+def test_a_new_leader_starts_many_clocks_in_steps(monkeypatch):
+    for module in (steps, lessor):
+        monkeypatch.setattr(module, "ITEMS_PER_STEP", 10)
+    world = World(*[10] * 100)
+    world.lessor.promote(0.0, 1.0)
+    assert world.lessor.expired(50.0, 1000) == []
+    assert (world.lessor.renew(100, 50.0), world.lessor.time_to_live(99, 50.0).remaining_s) == (10, 10)
+    world.revoke(98)
+    world.grant(98, 10)
+    assert sum(iter(world.lessor.continue_promotion, False)) >= 20
+    assert sorted(world.lessor.expired(55.0, 1000)) == list(range(1, 98))
+    assert sorted(world.lessor.expired(65.0, 1000)) == list(range(1, 101))
+
+
+def test_a_demotion_ends_the_promotion(monkeypatch):
+    monkeypatch.setattr(lessor, "ITEMS_PER_STEP", 10)
+    world = World(*[10] * 100)
+    world.lessor.promote(0.0, 1.0)
+    world.lessor.demote()
+    assert not world.lessor.continue_promotion()
+    assert {world.lessor.get(lease_id).expiry_s for lease_id in range(1, 101)} == {None}

@@ -1,6 +1,7 @@
 """Leases on real members: their remaining time when the leader changes, and many at once."""
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable, Iterator
 
@@ -8,6 +9,7 @@ import grpc
 import pytest
 from kvclient import everything
 from kvclient.aio import Client
+from kvclient.errors import LeaseNotFoundError
 from kvclient.txn import op_put
 from kvnode.pb import rpc_pb2 as pb
 from kvtest.processes import ClusterProcesses, MemberProcess
@@ -36,19 +38,19 @@ async def test_a_lease_keeps_its_remaining_time_when_leadership_is_handed_over(
     lease_id = (await client.lease.grant(30)).ID
 
     async def has_aged() -> bool:
-        return await left_s(client, lease_id) <= 25
+        return await left_s(client, lease_id) <= 24
 
     await until(has_aged, what="some of the lease's time has passed")
     await lead(trio, client)
-    # An election timeout is added, as clients could not renew during an election, and seconds are rounded up.
+    # Seconds are rounded up, and one to three election timeouts are added for the clients to move.
     assert await left_s(client, lease_id) < 29
 
     renewed_s = time.monotonic()
     assert (await client.lease.keep_alive_once(lease_id)).TTL == 30
     await lead(trio, client)
     left = await left_s(client, lease_id)
-    # Without the renewal it would be 27 s or less, and less again by the time since then.
-    assert 29 - (time.monotonic() - renewed_s) <= left <= 31
+    # Without the renewal it would be 28 s or less, and less again by the time since then.
+    assert 29 - (time.monotonic() - renewed_s) <= left <= 33
 
 
 @pytest.mark.costly
@@ -58,7 +60,7 @@ async def test_a_stopped_leader_passes_on_the_remaining_time_of_leases(
     lease_id = (await client.lease.grant(600)).ID
 
     async def has_aged() -> bool:
-        return await left_s(client, lease_id) <= 596
+        return await left_s(client, lease_id) <= 594
 
     await until(has_aged, what="some of the lease's time has passed")
     old = await asyncio.to_thread(trio.leader)
@@ -132,3 +134,18 @@ async def test_a_lease_lists_all_of_its_keys_or_none_while_they_are_deleted(
 
         await asyncio.gather(deleting, *(look() for _ in range(20)))
         assert seen <= {0, count}
+
+
+async def test_a_lease_is_reported_as_ended_only_once_its_keys_are_gone(client: Client) -> None:
+    """The leader revokes expired leases twice a second, so some of these renewals come just before that."""
+
+    async def renew_late(number: int) -> None:
+        granted, key = await client.lease.grant(1), f"late/{number}"
+        await client.put(key, "", lease=granted.ID)
+        await asyncio.sleep(granted.TTL + number / 20)
+        is_alive = False
+        with contextlib.suppress(LeaseNotFoundError):
+            is_alive = (await client.lease.keep_alive_once(granted.ID)).TTL > 0
+        assert is_alive or not (await client.range(key)).kvs
+
+    await asyncio.gather(*map(renew_late, range(10)))

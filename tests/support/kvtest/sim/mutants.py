@@ -617,8 +617,8 @@ MUTANTS = (
     Mutant(
         "lease-ends-with-leader",
         "as new leader, lets leases expire too early",
-        "kvnode.lease.lessor:Lessor.promote",
-        "expiry_s = now_s + extend_s + (lease.remaining_s or lease.ttl_s)",
+        "kvnode.lease.lessor:Lessor._start_old_clocks",
+        "expiry_s = self._start_s + (lease.remaining_s or lease.ttl_s)",
         "expiry_s = now_s + (lease.remaining_s or lease.ttl_s) / 4",
         "changes-of-leader",
     ),
