@@ -230,6 +230,8 @@ class UserSync:
         # was created in this very cluster (`was_created`). In a cluster with a new ID, such as a restored
         # one, no application relies on the old password.
         is_rotation = bool(is_password_rejected) and was_created and digest != notes.applied
+        # The user accepts a password that is taken back, but pods may have read the pending one.
+        is_rotation |= bool(notes.pending and user and user.has_password) and was_created
         if is_password_rejected and was_created and not is_rotation:
             # Somebody changed the password directly in the cluster. Report this before resetting it: if the
             # reset succeeded but its response were lost, later passes would find the right password and never

@@ -127,6 +127,18 @@ async def test_a_login_from_the_last_rotation_gets_its_grace_too(world: World, p
         )
 
 
+async def test_a_password_that_is_taken_back_gets_its_grace_too(world: World) -> None:
+    original = read_secret(world, "shop")
+    set_secret(world, "shop", {"password": "mistake"})
+    await turns(world, 2)
+    held = read_secret(world, "shop")
+    set_secret(world, "shop", {"password": original["password"]})
+    await turns(world, 14, seconds=10)
+    assert all(works(world, one) for one in (original, held, read_secret(world, "shop")))
+    await turns(world, 4, seconds=10)
+    assert (read_secret(world, "shop"), works(world, original), works(world, held)) == (original, True, False)
+
+
 async def test_the_status_names_the_pods_that_are_older_than_the_credentials(world: World) -> None:
     def start(name, **container):
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": NAMESPACE}}
