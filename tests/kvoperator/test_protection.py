@@ -3,9 +3,10 @@
 import json
 
 import pytest
-from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, STATEFUL_SETS
 from kvoperator.model import names
 from kvoperator.model.restore import ACCESS, Access, Failure
+from kvoperator.model.users import AWAITS_LOGIN_VARIABLE
 from kvtest.operator.mistakes import annotate, pod_uids, settled, the_cluster, turns
 from kvtest.operator.restores import RestoringWorld
 from kvtest.operator.world import NAME, NAMESPACE, World
@@ -35,11 +36,11 @@ def schemes(world):
     return {url.partition(":")[0] for listed in urls for url in listed.split(",")}
 
 
-async def recreate(world):
+async def recreate(world, pause_s=40):
     """Delete the KVCluster, and apply the README's manifest."""
     live = the_cluster(world)
     await world.kube.delete(CLUSTERS, NAMESPACE, NAME, uid=live["metadata"]["uid"])
-    await turns(world, 40)
+    await turns(world, pause_s)
     metadata = {"name": NAME, "namespace": NAMESPACE}
     spec = {name: live["spec"][name] for name in ("replicas", "storage")}
     world.kube.put(
@@ -107,6 +108,46 @@ async def test_adopted_volumes_keep_their_protection(spec):
         assert world.kube.find(SECRETS, NAMESPACE, f"{NAME}-client-ca")["data"] == authority["data"]
 
 
+@pytest.mark.parametrize("leftover", ["stopping pods", "StatefulSet"])
+@pytest.mark.parametrize("spec", [{}, {"tls": MANAGED}, SECURE], ids=str)
+async def test_what_a_deleted_cluster_leaves_running_changes_no_protection(spec, leftover):
+    world = await settled(1, **spec)
+    cluster_id, old_pods, run_kubelet = world.status()["clusterID"], pod_uids(world), world.run_kubelet
+    if leftover == "StatefulSet":  # as after `kubectl delete --cascade=orphan`
+        for resource in (STATEFUL_SETS, SERVICES, SECRETS):
+            for obj in list(world.kube.all(resource, NAMESPACE)):
+                world.kube.update(resource, obj, lambda one: one["metadata"].pop("ownerReferences", None))
+    else:
+        world.run_kubelet = lambda pod: None if pod["metadata"]["uid"] in old_pods else run_kubelet(pod)
+    await recreate(world, pause_s=5)
+    annotate(world, names.ANNOTATION_ADOPT_VOLUMES, cluster_id)
+    await turns(world, 10)
+    assert (choices(world), pod_uids(world)) == (spec, old_pods)
+    world.run_kubelet = run_kubelet
+    await world.settle()
+    assert (choices(world), schemes(world)) == (spec, {"https" if spec else "http"})
+
+
+async def test_a_secret_for_root_alone_leaves_no_new_cluster_open():
+    world = new_world(auth={"secretName": "mine"})
+    await world.settle()
+    assert (choices(world)["auth"], world.accounts.is_enabled) == (MANAGED | {"secretName": "mine"}, True)
+
+
+async def test_members_admit_the_operator_while_an_open_standby_gets_tls():
+    """A standby can't turn authentication on, so members that await it serve only certificates."""
+    world = new_world(follow={"endpoints": ["http://source:2379"]})
+    await turns(world, 30)
+    world.change_spec(SECURE)
+    for _ in range(60):
+        await turns(world, 1, seconds=10)
+        template = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["template"]
+        member = template["spec"]["containers"][0]
+        awaits_login = any(one["name"] == AWAITS_LOGIN_VARIABLE for one in member["env"])
+        assert awaits_login == any(one.startswith("--advertise-client-urls=https") for one in member["args"])
+    assert (schemes(world), awaits_login) == ({"https"}, True)
+
+
 async def test_a_cluster_that_gives_up_open_volumes_is_new():
     world = await settled()
     await recreate(world)
@@ -116,6 +157,10 @@ async def test_a_cluster_that_gives_up_open_volumes_is_new():
         await world.kube.delete(CLAIMS, NAMESPACE, claim["metadata"]["name"], uid=claim["metadata"]["uid"])
     await turns(world, 10)
     assert (choices(world), schemes(world)) == (SECURE, {"https"})
+
+
+def restoring(folder):
+    return {"bootstrap": {"restore": {"archive": TARGET | {"folder": folder}}}}
 
 
 def access_of_restore(world):
@@ -128,10 +173,12 @@ def access_of_restore(world):
     [
         ({"backup": {"continuous": True, "autoRestore": True, "target": TARGET}}, Access.MANAGED_UNLESS_OPEN),
         ({"bootstrap": {"restore": {"archive": TARGET}}}, Access.MANAGED_UNLESS_OPEN),
-        ({"bootstrap": {"restore": {"archive": TARGET | {"folder": "other/demo"}}}}, Access.MANAGED),
+        (restoring(f"{NAMESPACE}/{NAME}/1001"), Access.MANAGED_UNLESS_OPEN),
+        (restoring("other/demo"), Access.MANAGED),
+        (restoring(f"{NAMESPACE}/{NAME}2"), Access.MANAGED),
         ({"bootstrap": {"restore": {"archive": TARGET}}, "auth": MANAGED}, Access.MANAGED),
     ],
-    ids=["autoRestore", "own archive", "copy", "chosen"],
+    ids=["autoRestore", "own archive", "by ID", "copy", "similar name", "chosen"],
 )
 async def test_only_defaults_yield_to_the_clusters_own_open_backup(spec, access):
     world = new_world(RestoringWorld, **spec)
@@ -149,6 +196,25 @@ async def test_a_restored_open_cluster_stays_open():
     await world.settle()
     assert (choices(world), schemes(world), world.accounts.is_enabled) == ({}, {"http"}, False)
     assert world.condition("Ready")["reason"] == "Open"
+
+
+@pytest.mark.parametrize("tls", [MANAGED, {"managed": False}], ids=str)
+async def test_a_restored_cluster_that_has_chosen_only_its_tls_gets_no_login(tls):
+    world = new_world(RestoringWorld, tls=tls, **restoring(f"{NAMESPACE}/{NAME}"))
+    world.agent_error, world.agent_code = "the backup has no login", Failure.OPEN_BACKUP
+    await turns(world, 30)
+    world.agent_error = ""
+    await world.settle()
+    assert (choices(world), world.accounts.is_enabled) == ({"tls": tls}, False)
+
+
+async def test_a_restore_that_is_corrected_to_another_clusters_archive_makes_no_open_copy():
+    world = new_world(RestoringWorld, **restoring(f"{NAMESPACE}/{NAME}"))
+    world.agent_error = "there is no archive"
+    await turns(world, 10)
+    world.change_spec(restoring("other/demo"))
+    await turns(world, 30)
+    assert (choices(world), access_of_restore(world)) == (SECURE, Access.MANAGED)
 
 
 @pytest.mark.parametrize(("scheme", "wanted"), [("http", {}), ("https", {"tls": MANAGED})])

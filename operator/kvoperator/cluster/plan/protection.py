@@ -20,7 +20,7 @@ from kvoperator.model.reasons import Reason
 from kvoperator.model.restore import Failure
 from kvoperator.model.spec import ClusterSpec
 
-__all__ = ["SpecChange", "choose_protection", "may_stay_open", "why_open"]
+__all__ = ["SpecChange", "choose_protection", "why_open", "yielding_defaults"]
 
 _BOTH: Final = frozenset({"auth", "tls"})
 
@@ -40,18 +40,20 @@ def choose_protection(spec: ClusterSpec, observed: Observed) -> SpecChange | Non
     """
     if observed.status.cluster_id is not None:
         return None
-    if may_stay_open(observed) and _has_found_open_backup(observed):
+    if (defaults := yielding_defaults(spec, observed)) and _has_found_open_backup(observed):
         annotations = {names.ANNOTATION_MAY_STAY_OPEN: None}
-        patch = {"metadata": {"annotations": annotations}, "spec": dict.fromkeys(_BOTH)}
-        return SpecChange(patch, "the backup has no login, so the cluster stays open to its clients")
-    if observed.workload is not None or observed.pods:
+        patch = {"metadata": {"annotations": annotations}, "spec": dict.fromkeys(defaults)}
+        return SpecChange(patch, "the backup has no login, so its clients need none here either")
+    # The StatefulSet or the pods of a deleted KVCluster may still be there, and don't count.
+    if observed.workload is not None and observed.workload.is_owned:
         return None
     if not (sections := sorted(_inherited(spec, observed) & spec.left_out)):
         _refuse_open_standby(spec)
         return None
     patch = {"spec": {section: {"managed": True} for section in sections}}
-    if spec.left_out == _BOTH and _restores_own_backup(spec, observed):
-        patch["metadata"] = {"annotations": {names.ANNOTATION_MAY_STAY_OPEN: observed.uid}}
+    if "auth" in sections and spec.auth_secret is None and _restores_own_backup(spec, observed):
+        mark = ",".join((observed.uid, *sections))
+        patch["metadata"] = {"annotations": {names.ANNOTATION_MAY_STAY_OPEN: mark}}
     return SpecChange(patch, f"set {' and '.join(f'spec.{section}.managed' for section in sections)}")
 
 
@@ -60,10 +62,12 @@ def _inherited(spec: ClusterSpec, observed: Observed) -> AbstractSet[str]:
     kept = [claim for claim in observed.claims if not claim.is_terminating]
     volumes = with_content(Content.DATA, kept, observed)
     if volumes or former_id(observed):
-        return {section for claim in volumes for section in claim.protection}
+        return {section for claim in volumes for section in claim.protection} - spec.protection
     if spec.follow is not None:
         # A standby gets its users from the source, and the CRD demands `auth` for a source with a login.
         return {"tls"} if spec.follow.endpoints[0].startswith("https:") else set()
+    if spec.restore is not None or with_content(Content.UNKNOWN, kept, observed):
+        return _BOTH - spec.protection  # `auth.secretName` names a login that the data has
     return _BOTH
 
 
@@ -72,13 +76,15 @@ def _restores_own_backup(spec: ClusterSpec, observed: Observed) -> bool:
     if spec.restore is None:
         return spec.backup is not None and spec.backup.has_auto_restore
     archive = spec.restore.archive
-    return archive is not None and archive.folder in (None, f"{observed.namespace}/{observed.name}")
+    own = f"{observed.namespace}/{observed.name}/"
+    return archive is not None and (archive.folder is None or f"{archive.folder}/".startswith(own))
 
 
-def may_stay_open(observed: Observed) -> bool:
-    """Whether TLS and the login are only defaults, which yield if the restored backup has no login."""
-    is_marked = observed.annotations.get(names.ANNOTATION_MAY_STAY_OPEN) == observed.uid
-    return is_marked and observed.status.cluster_id is None
+def yielding_defaults(spec: ClusterSpec, observed: Observed) -> AbstractSet[str]:
+    """The sections that the operator has written, and takes back if the restored backup has no login."""
+    uid, *sections = observed.annotations.get(names.ANNOTATION_MAY_STAY_OPEN, "").split(",")
+    is_pending = uid == observed.uid and observed.status.cluster_id is None
+    return _BOTH.intersection(sections) if is_pending and _restores_own_backup(spec, observed) else set()
 
 
 def _has_found_open_backup(observed: Observed) -> bool:
@@ -95,7 +101,7 @@ def _refuse_open_standby(spec: ClusterSpec) -> None:
 
 def why_open(spec: ClusterSpec, observed: Observed) -> Diagnosis | None:
     """The warning for a cluster that admits everybody, although its owner hasn't asked for that."""
-    if "auth" not in spec.left_out or spec.requires_client_certificate:
+    if "auth" not in spec.left_out or spec.auth_secret or spec.requires_client_certificate:
         return None
 
     def choice(is_on: bool) -> dict[str, object]:

@@ -8,7 +8,7 @@ from kvoperator.cluster.plan.facts import past
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.modes import copy, recovering, restoring
 from kvoperator.cluster.plan.modes.storage.spare import place_of_spare
-from kvoperator.cluster.plan.protection import may_stay_open
+from kvoperator.cluster.plan.protection import yielding_defaults
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW, WorkloadInputs, stateful_set
 from kvoperator.model import names
@@ -69,7 +69,7 @@ def wanted_workload(
         takeovers=observed.takeovers,
         ignored_standbys=tuple(ignored_standbys(observed.annotations)),
         preferred_place=place_of_spare(spec, observed, view),
-        may_stay_open=may_stay_open(observed),
+        may_stay_open=bool(yielding_defaults(spec, observed)),
         had_data=past.former_id(observed) is not None,
     )
     return stateful_set(_for_restore_or_detach(inputs, observed))
