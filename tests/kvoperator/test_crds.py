@@ -150,6 +150,17 @@ def test_a_manifest_in_the_documents_is_accepted(api_server: ApiServer, resource
         parse_cluster_spec(answer["spec"])
 
 
+def test_no_guide_replaces_the_manifest_of_a_cluster_that_the_reader_has() -> None:
+    """`kubectl apply` would remove what the first manifest has set."""
+    again = [
+        place
+        for place, one in manifests()
+        if place.startswith("docs/") and one["kind"] == "KVCluster" and "bootstrap" not in one["spec"]
+        if one["metadata"] in ({"name": "demo"}, {"name": "prod"})
+    ]
+    assert again == []
+
+
 @pytest.mark.parametrize(("spec", "message"), REFUSED_CLUSTERS)
 @pytest.mark.outside
 def test_an_invalid_cluster_is_refused_with_the_reason(

@@ -47,7 +47,10 @@ def blocks(*languages: str) -> list[Block]:
 
 
 def manifests() -> Iterator[tuple[str, dict[str, Any]]]:
-    """Our resources in the examples and in YAML and shell blocks, each with a name that says where it is."""
+    """Our resources in the examples and in YAML and shell blocks, each with a name that says where it is.
+
+    A block with only a `spec` is an addition to a new cluster.
+    """
     for path in sorted(ROOT.glob("docs/examples/*.yaml")):
         yield from ((f"{path.name}-{one['kind']}", one) for one in yaml.safe_load_all(path.read_text()))
     for block in blocks("yaml", "sh"):
@@ -58,6 +61,12 @@ def manifests() -> Iterator[tuple[str, dict[str, Any]]]:
             for resource in yaml.safe_load_all(text):
                 if str(resource.get("apiVersion", "")).startswith("kvcluster.dev/"):
                     yield f"{block}-{resource['kind']}", resource
+                elif resource.keys() == {"spec"}:
+                    spec = {"tls": {"managed": True}, "auth": {"managed": True}}
+                    spec |= {name: spec.get(name, {}) | resource["spec"].get(name, {}) for name in spec}
+                    cluster = {"apiVersion": "kvcluster.dev/v1beta1", "kind": "KVCluster"}
+                    cluster |= {"metadata": {"name": "patched"}, "spec": resource["spec"] | spec}
+                    yield f"{block}-patch", cluster
 
 
 def make_targets() -> set[str]:

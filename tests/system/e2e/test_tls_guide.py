@@ -20,7 +20,7 @@ def test_the_guide_works(workload: Kubernetes, tmp_path: Path):
         ):  # see test_cert_manager.py
             continue
         text = block.text.replace("demo", cluster.name).replace(".default.", f".{workload.namespace}.")
-        if text.startswith("apiVersion"):
+        if block.language == "yaml":
             workload.kubectl("delete", "kvcluster", cluster.name, "--ignore-not-found", timeout_s=200)
             storage = {"size": "1Gi", "retention": {"whenDeleted": "Delete"}}
             cluster.create(**yaml.safe_load(text)["spec"], replicas=1, storage=storage)
