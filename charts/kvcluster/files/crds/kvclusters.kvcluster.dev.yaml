@@ -835,7 +835,7 @@ spec:
                       type: boolean
                       description: >-
                         The operator creates the user root, keeps its password in the Secret CLUSTER-root, and turns
-                        authentication on. In a new cluster without this field or secretName, the operator sets it to true.
+                        authentication on. In a new cluster without this field, the operator sets it to true.
                         Going back to false doesn't turn authentication off.
                     secretName:
                       type: string
