@@ -52,7 +52,7 @@ _BUCKET = {"s3": {"bucket": "backups", "credentialsSecretName": "bucket"}}
 _SPECS = (
     {"auth": {"managed": True, "secretName": "login"}, "tls": {"managed": True}},
     {
-        "auth": {"secretName": "login"},
+        "auth": {"managed": False, "secretName": "login"},
         "backup": {"target": _BUCKET},
         "podTemplate": {"spec": {"affinity": {}}},
     },
