@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 import yaml
-from kvtest.documents import guide_blocks
 from kvtest.e2e.application import Application, own_namespace
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes
 from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.tutorial import Step, in_namespace, readme_steps, steps
+from kvtest.helm import guide_blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1800)]
 

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 import yaml
-from kvtest.documents import guide_blocks
 from kvtest.e2e.application import own_namespace
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import CommandFailedError, Kubernetes, eventually
 from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.release import build_image
 from kvtest.e2e.tutorial import in_namespace, readme_steps
+from kvtest.helm import guide_blocks
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(1800)]
 
