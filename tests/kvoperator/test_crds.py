@@ -213,19 +213,20 @@ def test_a_name_that_services_cannot_have_is_refused(api_server: ApiServer, name
         ),
         pytest.param(
             {"tls": {"client": {"secretName": "a"}, "peer": {"secretName": "b"}}},
-            {"tls": {"managed": False, "client": None, "peer": None}},
+            {"tls": {"managed": False, "allowPlaintext": True, "client": None, "peer": None}},
             None,
             id="tls-turned-off",
         ),
         *(
-            pytest.param(
-                {"tls": tls}, {"tls": None}, "set tls: {managed: false}", id=f"tls-left-out-{next(iter(tls))}"
-            )
+            pytest.param({"tls": tls}, {"tls": None}, "keep spec.tls", id=f"tls-left-out-{next(iter(tls))}")
             for tls in (
                 {"managed": True},
                 {"issuerRef": {"name": "a"}},
                 {"client": {"secretName": "a"}, "peer": {"secretName": "b"}},
             )
+        ),
+        pytest.param(
+            {"tls": {"managed": True}}, {"tls": {"managed": False}}, "keep spec.tls", id="chart-default"
         ),
         pytest.param({"tls": {"managed": False}}, {"tls": None}, None, id="unused-tls-left-out"),
         pytest.param({"auth": {"managed": True}}, {"auth": None}, "locked out", id="auth-left-out"),

@@ -41,11 +41,6 @@
   {{- if lookup "v1" "Secret" .Release.Namespace "" -}}
     {{- fail "this Kubernetes doesn't know KVClusters of version v1beta1. Install or upgrade the chart kvcluster first, which has the operator" -}}
   {{- end -}}
-{{- else if not .Values.spec.tls -}}
-  {{- $tls := dig "spec" "tls" dict (lookup "kvcluster.dev/v1beta1" "KVCluster" .Release.Namespace $name) -}}
-  {{- if or $tls.managed $tls.issuerRef $tls.client -}}
-    {{- fail "spec.tls can't be left out, because the cluster uses it. To turn it off, set spec.tls.managed to false" -}}
-  {{- end -}}
 {{- end -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
   {{- if not (dig "metadata" "labels" "kvcluster.dev/cluster" "" .) -}}

@@ -116,5 +116,5 @@ def test_the_cluster_moves_to_the_users_secrets(cluster: Cluster, client: TlsWri
 
 def test_tls_is_turned_off(cluster: Cluster, client: TlsWriter, timeline: Timeline):
     with checked(timeline, client, "TLS turned off"):
-        change(cluster, {"managed": False, "client": None, "peer": None})
+        change(cluster, {"managed": False, "allowPlaintext": True, "client": None, "peer": None})
     assert (cluster.schemes("client"), cluster.schemes("peer")) == ({"http"}, {"https"})

@@ -91,13 +91,16 @@ spec:
                 && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
               fieldPath: .spec.grants
               message: "grants need auth.managed or auth.secretName: without a login, everybody gets all keys"
-            # `kubectl apply` removes what a manifest leaves out. With OpenBackup, the operator takes back its own defaults.
+            # `kubectl apply` removes what a manifest leaves out, and the chart kvstore writes `managed: false` for what its values
+            # leave out. With OpenBackup, the operator takes back its own defaults.
             - rule: >-
                 oldSelf.?status.?restore.?code.orValue('') == 'OpenBackup'
-                || has(self.spec.tls) || !has(oldSelf.spec.tls) || !(has(oldSelf.spec.tls.client)
-                || has(oldSelf.spec.tls.issuerRef) || (has(oldSelf.spec.tls.managed) && oldSelf.spec.tls.managed))
+                || self.spec.?tls.?allowPlaintext.orValue(false) || self.spec.?tls.?managed.orValue(false)
+                || self.spec.?tls.?client.hasValue() || self.spec.?tls.?issuerRef.hasValue()
+                || !(oldSelf.spec.?tls.?managed.orValue(false)
+                || oldSelf.spec.?tls.?client.hasValue() || oldSelf.spec.?tls.?issuerRef.hasValue())
               fieldPath: .spec.tls
-              message: "tls can't be left out, because the cluster uses it. To turn it off, set tls: {managed: false}"
+              message: "the cluster uses TLS, so keep spec.tls. To turn it off, set tls: {managed: false, allowPlaintext: true}"
             - rule: >-
                 oldSelf.?status.?restore.?code.orValue('') == 'OpenBackup'
                 || !has(oldSelf.spec.auth) || !has(oldSelf.spec.auth.managed) || !oldSelf.spec.auth.managed || (has(self.spec.auth)
@@ -718,7 +721,7 @@ spec:
                     Certificates for encrypted connections: set managed, or name Secrets with the keys tls.crt, tls.key
                     and ca.crt. A new cluster without this section gets `managed: true`, which the operator writes here. Members use a renewed
                     certificate without a restart. You can add or change the section in a running cluster. To turn TLS off,
-                    replace it with `managed: false`.
+                    replace it with `{managed: false, allowPlaintext: true}`.
                   x-kubernetes-validations:
                     - rule: has(self.managed) || has(self.issuerRef) || has(self.client) || has(self.peer)
                       message: tls needs both client and peer, or managed. For a cluster without TLS, set managed to false
