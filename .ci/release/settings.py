@@ -34,6 +34,8 @@ class Release:
     def __post_init__(self) -> None:
         if self.registry and not _REGISTRY.fullmatch(self.registry):
             raise ReleaseError(f"REGISTRY must be HOST[:PORT][/PATH] in lower case, not {self.registry}")
+        if self.registry.partition("/")[0] in ("docker.io", "index.docker.io", "registry-1.docker.io"):
+            raise ReleaseError("REGISTRY must allow PATH/charts/NAME, and Docker Hub has only two levels")
         for name, url in (("DOWNLOAD_URL", self.download_url), ("PROJECT_URL", self.project_url)):
             if url and not re.fullmatch(r"https?://[^/\s]\S*", url):
                 raise ReleaseError(f"{name} must start with https:// or http://, not {url}")
