@@ -7,7 +7,7 @@ Kubernetes' RBAC decides who may make one.
 import asyncio
 import logging
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
@@ -20,6 +20,7 @@ from kvclient.aio import Client
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Catalog
+from kvtools.backup.unproven import Unproven
 from kvtools.backup.verify import remove_leftovers
 from kvtools.changes.errors import BackupError
 from kvtools.changes.reader import current, now_ms
@@ -190,6 +191,7 @@ class ArchiverService:
                 status.gaps if status.plan else None,
             )
         _, window, gaps = self._window_cache
+        window = _without_unreadable(window, catalog, status.unreadable)
         if (newest := status.snapshot) is not None:
             # Changes after a gap can be restored only once the snapshot that follows the gap is stored.
             is_gapless = is_continuous and status.revision >= newest.revision and status.gaps == gaps
@@ -220,6 +222,21 @@ class ArchiverService:
             standbys=scan_report.standbys,
             errors=errors,
         )
+
+
+def _without_unreadable(
+    window: ArchiverReport, catalog: Catalog, unreadable: Sequence[Unproven]
+) -> ArchiverReport:
+    """Begin the range after the last snapshot that no present key opens."""
+    last = max((revisions.last_revision for revisions in unreadable), default=0)
+    if last < window.earliest_revision or not last:
+        return window
+    first = next((snapshot for snapshot in catalog.snapshots if snapshot.revision > last), None)
+    return (
+        window
+        if first is None
+        else replace(window, earliest_ms=first.time_ms, earliest_revision=first.revision)
+    )
 
 
 def _window(catalog: Catalog, is_continuous: bool) -> ArchiverReport:

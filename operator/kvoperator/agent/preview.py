@@ -6,7 +6,7 @@ from typing import Final
 from kvtools.backup.plan import Request, plan_restore
 from kvtools.backup.succession import Archives
 from kvtools.changes.errors import BackupError
-from kvtools.stores import Store
+from kvtools.stores import Key, Store
 
 __all__ = ["preview"]
 
@@ -15,7 +15,7 @@ _MAX_WAIT_S: Final = 35.0
 _POLL_S: Final = 2.0
 
 
-def preview(store: Store, request: Request) -> dict[str, object]:
+def preview(store: Store, request: Request, key: Key | None) -> dict[str, object]:
     """Return the name of the archive that has the requested point, or why a restore would be refused.
 
     If the point is past the end of an archive that is still growing, wait for the archiver to reach it.
@@ -23,7 +23,8 @@ def preview(store: Store, request: Request) -> dict[str, object]:
     point = request.point
     deadline_s = time.monotonic() + _MAX_WAIT_S
     while True:
-        listing = Archives(store).listing
+        archives = Archives(store, key)
+        listing = archives.listing
         try:
             plan = plan_restore(request, listing)
         except BackupError as error:
@@ -38,5 +39,8 @@ def preview(store: Store, request: Request) -> dict[str, object]:
             if not may_arrive or time.monotonic() > deadline_s:
                 return {"refusal": str(error)}
         else:
+            archive = archives.archive(plan.history.folder).generation(plan.history.catalog.generation)
+            if problem := archive.problem_of(plan.window.snapshot, tries_key=True):
+                return {"refusal": problem}
             return {"archive": plan.history.name, "warnings": plan.warnings}
         time.sleep(_POLL_S)
