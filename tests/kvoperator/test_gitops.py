@@ -5,9 +5,9 @@ import re
 from typing import Any
 
 import pytest
-from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, USERS, Manifest
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, STATEFUL_SETS, USERS, Manifest
 from kvoperator.model import names
-from kvoperator.model.requests import Answers, newest_answers, set_by_command
+from kvoperator.model.requests import Answers, newest_answers
 from kvoperator.model.status import to_timestamp
 from kvtest.operator import advice
 from kvtest.operator.gitops import GitController, kubectl_annotate
@@ -94,8 +94,11 @@ async def test_a_member_is_replaced_once_for_each_new_request() -> None:
     assert not is_replaced()
     for manager in ("kubectl-annotate", "kubectl-patch", names.PLUGIN_FIELD_MANAGER, "a-script"):
         kubectl_annotate(world, REPLACE, "demo-1", manager)
-        await turns(world, 60)
-        assert is_replaced(), manager
+        await turns(world, 5)
+        assert not is_replaced(), manager
+    advice.run(world, {"command": re.findall("kubectl annotate .*", refusals(world)[-1])[0]})
+    await turns(world, 60)
+    assert is_replaced()
 
 
 async def test_a_request_that_is_committed_after_it_was_made_by_hand_acts_once() -> None:
@@ -167,13 +170,16 @@ async def test_a_restart_by_hand_happens_once(in_git: dict[str, str]) -> None:
     assert sum(f"pod {NAME}-0" in one["message"] for one in deletions) <= 1 + len(in_git), world.log[start:]
 
 
-async def test_a_person_may_restart_with_an_earlier_value() -> None:
-    world = await settled(1)
-    for value in ("a", "b", "a"):
+async def test_a_restart_that_was_removed_is_refused_when_it_comes_back() -> None:
+    world, restarts = await settled(1), []
+    for value in ("now", None, "now", "later"):
         before = pod_uids(world)
         kubectl_annotate(world, RESTART, value)
-        await turns(world, 60)
-        assert pod_uids(world) != before
+        await turns(world, 30)
+        restarts.append(pod_uids(world) != before)
+    assert restarts == [True, False, False, True]
+    (refusal,) = refusals(world)
+    assert "now is refused" in refusal
 
 
 async def test_a_failed_upgrade_is_not_tried_again_when_the_retry_is_removed() -> None:
@@ -217,24 +223,6 @@ def test_a_damaged_record_gives_way_to_a_copy(text: str) -> None:
         {"metadata": {"annotations": {names.ANNOTATION_ANSWERED: one}}} for one in (text, good.encode())
     ]
     assert newest_answers(objects) == good
-
-
-@pytest.mark.parametrize(
-    ("manager", "operation", "more", "is_command"),
-    [
-        ("kubectl-patch", "Update", {"f:spec": {}}, True),
-        ("OpenAPI-Generator", "Update", {}, True),
-        ("OpenAPI-Generator", "Update", {"f:spec": {}}, False),
-        ("argocd-controller", "Update", {"f:spec": {}}, False),
-        ("kubectl-client-side-apply", "Update", {}, False),
-        ("kubectl-replace", "Update", {}, False),
-        ("kubectl", "Apply", {}, False),
-    ],
-)
-def test_who_counts_as_a_command(manager: str, operation: str, more: Manifest, is_command: bool) -> None:
-    fields = {"f:metadata": {"f:annotations": {".": {}, f"f:{REPLACE}": {}}}, **more}
-    metadata = {"managedFields": [{"manager": manager, "operation": operation, "fieldsV1": fields}]}
-    assert set_by_command(metadata) == ({REPLACE} if is_command else set())
 
 
 async def test_a_script_that_repeats_the_advised_recovery_does_nothing_in_a_later_outage() -> None:
@@ -312,9 +300,13 @@ def is_settled(obj: Manifest) -> bool:
 
 
 @pytest.mark.parametrize(
-    "edit", [{"commonMetadata": {"labels": {"team": "shop"}}}, {"config": {"quota": "500Mi"}}], ids=str
+    ("edit", "is_in_effect"),
+    [({"commonMetadata": {"labels": {"team": "shop"}}}, True), ({"config": {"quota": "500Mi"}}, False)],
+    ids=str,
 )
-async def test_an_older_problem_does_not_hold_up_an_edit(edit: dict[str, Any]) -> None:
+async def test_an_older_problem_holds_up_only_an_edit_that_waits_for_it(
+    edit: dict[str, Any], is_in_effect: bool
+) -> None:
     world = await settled()
     lose_node(world, "demo-1")
     await turns(world, 60)
@@ -322,7 +314,13 @@ async def test_an_older_problem_does_not_hold_up_an_edit(edit: dict[str, Any]) -
     world.change_spec(edit)
     await turns(world, 10)
     assert world.condition("Ready")["status"] == "False"
-    assert is_settled(the_cluster(world))
+    hashes = {
+        pod["metadata"]["annotations"][names.ANNOTATION_SPEC_HASH] for pod in world.kube.all(PODS, NAMESPACE)
+    }
+    template = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["template"]["metadata"]["annotations"]
+    assert (
+        (hashes == {template[names.ANNOTATION_SPEC_HASH]}) == is_settled(the_cluster(world)) == is_in_effect
+    )
 
 
 @pytest.mark.parametrize("edit", [{"version": CRASHING_VERSION}, {"replicas": 4}], ids=str)
@@ -364,8 +362,8 @@ async def test_nobody_has_to_wait_for_the_user_of_a_resting_cluster(field: str) 
 async def test_only_a_user_that_the_chart_no_longer_lists_is_deleted() -> None:
     world = await settled(1, auth={"managed": True})
     for name in ("stays", "goes"):
-        add_user(world, name, {names.ANNOTATION_LISTED_BY: NAME})
-    add_user(world, "by-hand", {})
+        add_user(world, name, {names.ANNOTATION_LISTED_BY: f"{NAME}/{name}"})
+    add_user(world, "by-hand", {names.ANNOTATION_LISTED_BY: f"{NAME}/stays"})  # a copy
     add_user(world, "of-another-release", {names.ANNOTATION_LISTED_BY: "other"})
 
     async def users() -> set[str]:

@@ -469,7 +469,7 @@ async def test_a_refused_replacement_is_reported_once_for_each_request() -> None
     world = World(19, replicas=1)
     await world.settle()
     for count in (1, 2):
-        kubectl_annotate(world, "kvcluster.dev/replace-member", "demo-0")
+        kubectl_annotate(world, "kvcluster.dev/replace-member", f"demo-0/{count}")
         for _ in range(5):
             world.now_s += 1
             world.run_controllers()

@@ -56,6 +56,9 @@ hunt-storage-edits: $(VENV)/.installed ## edit, revert and grow the storage of s
 hunt-slow-cloud: $(VENV)/.installed ## run each flow of the operator with pods and volumes that take minutes; SEEDS=20, ONLY='wake upgrade'
 	ONLY='$(ONLY)' $(BIN)/python -m kvtest.operator.slow_flows --seeds $(SEEDS) --first $(or $(FIRST),0)
 
+hunt-waits: $(VENV)/.installed ## let each flow of the operator meet each failure that lasts; ONLY='restore evicted'
+	ONLY='$(ONLY)' $(BIN)/python -m kvtest.operator.waits
+
 hunt-access: $(VENV)/.installed ## edit KVUsers, grants and labels of simulated clusters at random, while API calls fail; SEEDS=2000
 	$(BIN)/python -m kvtest.operator.access --seeds $(SEEDS) --first $(or $(FIRST),0)
 

@@ -218,7 +218,9 @@ class Probes:
     async def _can_serve(self) -> None:
         check = self._member.self_check
         if not check.can_serve:
-            tag = ReasonCode.CANNOT_SERVE.tag(catching_up=check.is_catching_up, aside=self.departure.is_aside)
+            tag = ReasonCode.CANNOT_SERVE.tag(
+                catching_up=check.is_catching_up, aside=self.departure.is_aside, stalled=check.is_disk_stalled
+            )
             raise _FailedCheckError(f"{check.problem} {tag}")
 
     async def _not_aside(self) -> None:

@@ -4,10 +4,11 @@ import logging
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from typing import Any, Final
 
 from kvoperator.clients.kube import EVENTS, KubeApi
-from kvoperator.errors import KubeError
+from kvoperator.errors import KubeError, KubeRefusedError
 from kvoperator.model.messages import shortened
 from kvoperator.model.status import to_timestamp
 
@@ -35,6 +36,8 @@ class EventRecorder:
     def __init__(self, kube: KubeApi, reporter: str) -> None:
         self._kube = kube
         self._reporter = reporter
+        self.refusals: dict[str, str] = {}
+        """By namespace: why the last Event was refused. Kubernetes' own Events may be refused too."""
 
     async def post(self, about: Mapping[str, Any], event: Event) -> None:
         metadata = about["metadata"]
@@ -77,5 +80,8 @@ class EventRecorder:
         }
         try:
             await self._kube.create(EVENTS, metadata["namespace"], body)
+            self.refusals.pop(metadata["namespace"], None)
         except KubeError as error:
+            if isinstance(error, KubeRefusedError) or error.code == HTTPStatus.INTERNAL_SERVER_ERROR:
+                self.refusals[metadata["namespace"]] = shortened(str(error), _MAX_MESSAGE)
             logger.warning("could not post an Event", extra={"error": str(error)})

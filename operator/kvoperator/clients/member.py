@@ -116,6 +116,9 @@ def _status(answer: rpc_pb2.StatusResponse) -> MemberStatus:
         memory_bytes=answer.memoryBytes,
         last_skip_s=answer.lastSkipTime,
         is_out_of_space=any("alarm:NOSPACE" in error for error in answer.errors),
+        has_raised_nospace=any(
+            f"memberID:{answer.header.member_id} alarm:NOSPACE" in error for error in answer.errors
+        ),
         is_fenced=any(ReasonCode.SWITCHED.numbers_in(error) is not None for error in answer.errors),
         own_fence=own_fence_in(" ".join(answer.errors)),
         has_corrupt_alarm=any("memberID:0 alarm:CORRUPT" in error for error in answer.errors),

@@ -20,7 +20,7 @@ from kvoperator.model.observed import (
     ObservedPod,
     ObservedWorkload,
 )
-from kvoperator.model.pod_life import REPEATS, PodLife, judged
+from kvoperator.model.pod_life import REPEATS, PodLife
 from kvoperator.model.quantity import parse_quantity
 from kvoperator.model.readers import all_members_selector
 from kvoperator.model.status import from_timestamp, parse_id
@@ -40,16 +40,22 @@ def mounts_claim(pod: Mapping[str, Any], name: str) -> bool:
     return any((volume.get("persistentVolumeClaim") or {}).get("claimName") == name for volume in volumes)
 
 
-def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod | None:
-    """Convert a pod of this cluster; None for any other pod."""
+def pod_from(cluster: str, pod: Mapping[str, Any]) -> ObservedPod | None:
+    """Convert a pod of this cluster; None for any other pod. `PodJudge` then adds its verdict."""
     metadata = pod["metadata"]
     ordinal = names.ordinal_of(cluster, metadata["name"])
     if ordinal is None:
         return None
     labels, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
     state = PodState(pod, names.CONTAINER)
-    life = judged(state.life(), now_s)
+    life = state.life()
     owners = {owner.get("kind") for owner in metadata.get("ownerReferences") or ()}
+    # The volume's name alone doesn't show that the pod mounts a backup, because an admission policy may
+    # inject a volume of that name into every pod. An injected volume is unlikely to use a claim.
+    has_backup_volume = any(
+        volume.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in volume
+        for volume in pod["spec"].get("volumes") or ()
+    )
     return ObservedPod(
         **{name: getattr(life, name) for name in _LIFE_FIELDS},
         ordinal=ordinal,
@@ -66,13 +72,8 @@ def pod_from(cluster: str, pod: Mapping[str, Any], now_s: float) -> ObservedPod 
         awaited_role=_env_value(pod["spec"], AWAITED_ROLE_VARIABLE),
         spec_hash=annotations.get(names.ANNOTATION_SPEC_HASH),
         restarted_at=annotations.get(names.ANNOTATION_KUBECTL_RESTART),
-        # The volume's name alone doesn't show that the pod mounts a backup, because an admission policy may
-        # inject a volume of that name into every pod. An injected volume is unlikely to use a claim.
-        has_backup_access=names.ANNOTATION_BORROWS_IDENTITY in annotations
-        or any(
-            volume.get("name") == names.BACKUP_VOLUME and "persistentVolumeClaim" in volume
-            for volume in pod["spec"].get("volumes") or ()
-        ),
+        has_backup_volume=has_backup_volume,
+        has_backup_access=has_backup_volume or names.ANNOTATION_BORROWS_IDENTITY in annotations,
         forced_member=_forced_member_in(pod["spec"]),
         detached_member=_detached_member_in(pod["spec"]),
         is_copied=_is_copied(annotations, metadata.get("namespace")),
@@ -199,6 +200,7 @@ def workload_from(stateful_set: Mapping[str, Any], owner_uid: str) -> ObservedWo
         spec_hash=template.get(names.ANNOTATION_SPEC_HASH),
         initial_state=template.get(names.ANNOTATION_INITIAL_STATE),
         forced_member=_forced_member(stateful_set),
+        restore=restore.parse_progress((metadata.get("annotations") or {}).get(names.ANNOTATION_RESTORE)),
         recovery_started_s=_recovery_started_s(pod_spec),
         detached_member=_detached_member_in(pod_spec),
         is_copied=_is_copied(template, metadata.get("namespace")),

@@ -1,17 +1,18 @@
-"""Gives `judged` what a pod's status lacks: since when it has failed, and whether its node is ready.
+"""Gives `judged` what a pod's status lacks: its past, that of its predecessors, and its node's readiness.
 
-Only some Events say when a failure began, so the operator remembers when it first saw it. After a restart of
-the operator, that time starts again, which only delays a verdict.
+Only some Events say when a failure began, and an evicted pod is soon gone. So the operator remembers both.
+After a restart of the operator, it starts again, which only delays a verdict.
 """
 
 from dataclasses import replace
+from functools import partial
 from math import inf
 from typing import Final, NamedTuple, TypeVar
 
 from kvoperator.clients.kube import KubeReader
 from kvoperator.clients.nodes import is_node_deleted, is_node_ready
 from kvoperator.model.observed import Observed, ObservedPod
-from kvoperator.model.pod_life import LASTING_S, PodLife, judged
+from kvoperator.model.pod_life import LASTING_S, REPEATS, PodLife, judged
 from kvoperator.model.spec import ClusterSpec
 
 __all__ = ["PodJudge"]
@@ -30,12 +31,25 @@ class _Failure(NamedTuple):
     """The times of its first and last warning. They are kept, because a read of the Events may fail."""
 
 
+class _Succession(NamedTuple):
+    """The pods that have had one name and template since one of them was last ready."""
+
+    template: object
+    latest: PodLife
+    seen_s: float
+    evictions: tuple[str, ...] = ()
+
+
 class PodJudge:
     def __init__(self) -> None:
         self._failures: dict[str, _Failure] = {}
         """By the uid of a pod, or of the StatefulSet or Job whose pod is missing."""
+        self._successions: dict[tuple[str, str], _Succession] = {}
+        """By the uid of the KVCluster or Job, and the pod's name."""
 
-    async def judge(self, pod: _P, kube: KubeReader, now_s: float, deadline_s: float) -> _P:
+    async def judge(
+        self, pod: _P, kube: KubeReader, now_s: float, deadline_s: float, *, owner_uid: str
+    ) -> _P:
         first_s = self._first_seen_s(pod.uid, (pod.cause, pod.container) if pod.is_failing else None, now_s)
         if failure := self._failures.get(pod.uid):
             if pod.last_warned_s < inf:
@@ -49,7 +63,27 @@ class PodJudge:
             deadline_s=deadline_s,
             failing_since_s=first_s,
             is_node_ready=await is_node_ready(pod.node, kube) if is_late else None,
+            evictions=self._evictions((owner_uid, pod.name), pod, now_s),
         )
+
+    def _evictions(self, key: tuple[str, str], pod: PodLife, now_s: float) -> tuple[str, ...]:
+        """Note the pod. Return why its predecessors were evicted."""
+        known = self._successions.pop(key, None)
+        if pod.is_ready:
+            return ()
+        self._successions = {k: one for k, one in self._successions.items() if now_s - one.seen_s < _FORGET_S}
+        template = (pod.spec_hash, pod.restore.step) if isinstance(pod, ObservedPod) else None
+        evictions: tuple[str, ...] = ()
+        if known is not None and known.template == template:
+            evictions, last = known.evictions, known.latest
+            # A StatefulSet replaces an evicted pod within milliseconds, while a deleted one takes seconds.
+            has_vanished = not last.is_terminating and (last.is_running or last.is_initializing)
+            if last.uid != pod.uid and (last.eviction or has_vanished):
+                evictions = (*evictions, last.eviction or "see their Events")[-REPEATS:]
+            elif last.uid == pod.uid and not pod.eviction:
+                pod = replace(pod, eviction=last.eviction)
+        self._successions[key] = _Succession(template, pod, now_s, evictions)
+        return evictions
 
     def is_creation_stuck(self, owner_uid: str, warning: str | None, now_s: float, deadline_s: float) -> bool:
         """Whether a StatefulSet or Job has failed for too long to create a pod.
@@ -62,12 +96,11 @@ class PodJudge:
     async def add_to(self, observed: Observed, spec: ClusterSpec, kube: KubeReader, now_s: float) -> Observed:
         """Judge the pods of the voters, learners and readers."""
         deadline_s = spec.progress_deadline_s
-        pods = [await self.judge(pod, kube, now_s, deadline_s) for pod in observed.pods]
+        judge = partial(self.judge, kube=kube, now_s=now_s, deadline_s=deadline_s, owner_uid=observed.uid)
+        pods = [await judge(pod) for pod in observed.pods]
         if spec.lost_node_timeout_s is not None:
             pods = [await _with_last_node(pod, observed, kube) for pod in pods]
-        readers = {
-            n: await self.judge(pod, kube, now_s, deadline_s) for n, pod in observed.readers.pods.items()
-        }
+        readers = {n: await judge(pod) for n, pod in observed.readers.pods.items()}
         if workload := observed.workload:
             warning = workload.warning if _lacks_pod(observed, workload.replicas) else None
             is_stuck = self.is_creation_stuck(workload.uid, warning, now_s, deadline_s)

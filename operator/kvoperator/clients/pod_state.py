@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from kvoperator.model import names, restore
 from kvoperator.model.conditions import Reason
-from kvoperator.model.pod_life import ContainerExit, ExitCode, PodLife
+from kvoperator.model.pod_life import REPEATS, ContainerExit, PodLife
 from kvoperator.model.status import from_timestamp
 
 __all__ = ["OWN_INIT_CONTAINERS", "ContainerState", "PodState", "error_in"]
@@ -22,6 +22,8 @@ _PULL_FAILURES: Final = (
     "InvalidImageName",
     "RegistryUnavailable",
 )
+_GOOD_RUN_S: Final = 600.0
+"""After a run of this length, the kubelet too forgets a container's earlier crashes."""
 
 
 class ContainerState:
@@ -32,6 +34,9 @@ class ContainerState:
         self.is_waiting = "waiting" in state
         self.is_running = "running" in state
         self.has_ended = "terminated" in state
+        self.has_started: bool = status.get("started") is True
+        """It has passed its startup probe."""
+        self.is_unready: bool = status.get("ready") is False
         self.started_s = from_timestamp((state.get("running") or {}).get("startedAt"))
         self.restarts: int = status.get("restartCount", 0)
         self.last_exit = _last_exit(status)
@@ -39,6 +44,15 @@ class ContainerState:
         self.waiting_reason: str | None = waiting.get("reason")
         self.waiting_text = f"{self.waiting_reason}: {waiting.get('message') or ''}".strip(": ")
         self._image = status.get("image")
+        self._last_start_s = from_timestamp(_last_end(status).get("startedAt"))
+
+    @property
+    def recent_restarts(self) -> int:
+        """`restarts` covers the pod's whole life, and so each reboot of its node."""
+        last = self.last_exit
+        if last is None or last.is_out_of_memory or not self._last_start_s:
+            return self.restarts
+        return min(self.restarts, 1) if last.finished_s - self._last_start_s >= _GOOD_RUN_S else self.restarts
 
     @property
     def refusal(self) -> Reason | None:
@@ -73,14 +87,15 @@ class PodState:
         containers = {container.get("name"): container for container in status.get("containerStatuses") or ()}
         self.main = ContainerState(containers.pop(main, {}))
         self.sidecars = [ContainerState(container) for container in containers.values()]
-        # A native sidecar is an init container that keeps running. While it does, its last exit is history.
-        native = {
+        # A native sidecar is an init container that keeps running. No later container starts before it has.
+        self._native = {
             one["name"]
             for one in self._spec.get("initContainers") or ()
             if one.get("restartPolicy") == "Always"
         }
-        inits = map(ContainerState, status.get("initContainerStatuses") or ())
-        self.init = [init for init in inits if not (init.is_running and init.name in native)]
+        inits = [ContainerState(init) for init in status.get("initContainerStatuses") or ()]
+        self._all_sidecars = [*(init for init in inits if init.name in self._native), *self.sidecars]
+        self.init = [init for init in inits if not (init.has_started and init.name in self._native)]
         self.is_terminating = "deletionTimestamp" in self._metadata
         self._conditions = {condition.get("type"): condition for condition in status.get("conditions") or ()}
         scheduled = self._condition("PodScheduled")
@@ -101,9 +116,10 @@ class PodState:
             is_ready=self._condition("Ready").get("status") == "True",
             is_terminating=self.is_terminating,
             is_running=self.main.is_running,
-            is_initializing=any(init.is_running for init in self.init),
+            is_initializing=any(init.is_running and init.name not in self._native for init in self.init),
             is_restoring=any(init.is_running and init.name in OWN_INIT_CONTAINERS for init in self.init),
-            is_node_unreachable=self._is_node_unreachable(),
+            is_node_lost=self._is_node_unreachable(),
+            eviction=self._eviction(),
             waiting_reason="Unschedulable" if self._is_unscheduled else self.main.waiting_reason,
             last_exit=self.main.last_exit,
             created_s=created_s,
@@ -115,11 +131,22 @@ class PodState:
             message=message,
             detail=container.waiting_text if container and container.refusal else message,
             container=container.name if container else "",
-            restarts=(container or self.main).restarts,
+            restarts=self._restarts(container),
         )
+
+    def _restarts(self, container: ContainerState | None) -> int:
+        """An init container starts again only if it has failed, however long that took."""
+        return container.restarts if container and container is not self.main else self.main.recent_restarts
 
     def _condition(self, kind: str) -> Mapping[str, Any]:
         return self._conditions.get(kind) or {}
+
+    def _eviction(self) -> str:
+        """The kubelet gives its reason in the status, and the scheduler and a drain in a condition."""
+        disruption = self._condition("DisruptionTarget")
+        source = disruption if disruption.get("status") == "True" else {}
+        source = self._status if self._status.get("phase") == "Failed" and not source else source
+        return f"{source.get('reason') or ''}: {source.get('message') or ''}".strip(": ")[:256]
 
     def _is_node_unreachable(self) -> bool:
         # The node controller sets Ready to False but leaves ContainersReady True. A kubelet can report the
@@ -146,7 +173,7 @@ class PodState:
         return not has_sandbox and self._status.get("phase") not in ("Failed", "Succeeded")
 
     def _explain(self) -> _Explanation:
-        """Why the main container doesn't run."""
+        """Why the main container doesn't run, or which sidecar keeps the pod from being ready."""
         if reason := self._status.get("reason"):
             text = f"{reason}: {self._status.get('message') or ''}".strip(": ")[:256]
             return _Explanation(self._explain_main().cause, text)
@@ -155,20 +182,32 @@ class PodState:
             cause = Reason.VOLUME_PENDING if is_unbound else Reason.UNSCHEDULABLE
             return _Explanation(cause, f"not scheduled: {self.why_unscheduled}"[:256])
         if self.main.is_running:
-            return _Explanation()
+            return self._explain_sidecars()
         for init in self.init:
             if init.refusal:
                 text = f"init container {init.name}: {init.short_waiting_text}"
                 return _Explanation(init.refusal, text[:256], init)
-            if init.failure and not self._is_set_up_again():
+            # The last exit stays in the status during the whole next attempt, which may well succeed.
+            is_retrying = init.is_running and init.restarts < REPEATS
+            if init.failure and not (is_retrying or self._is_set_up_again()):
                 # Allow a longer message here: a restore's error ends with the nearest restorable point.
                 error = error_in(init.failure.message) or init.failure.code
                 return _Explanation(
                     Reason.INIT_FAILED, f"init container {init.name} failed: {error}"[:900], init
                 )
             if init.is_running:
-                return _Explanation(None, f"init container {init.name} is running")
+                state = "hasn't passed its startup probe" if init.name in self._native else "is running"
+                return _Explanation(None, f"init container {init.name} {state}")
         return self._explain_main()
+
+    def _explain_sidecars(self) -> _Explanation:
+        sidecar = next((one for one in self._all_sidecars if one.is_unready), None)
+        if sidecar is None or self.is_terminating:
+            return _Explanation()
+        if sidecar.refusal or (sidecar.failure and not sidecar.is_running):
+            text = f"container {sidecar.name}: {sidecar.short_waiting_text or 'it has exited'}"
+            return _Explanation(sidecar.refusal or Reason.CONTAINER_FAILED, text[:256])
+        return _Explanation(None, f"container {sidecar.name} isn't ready")
 
     def _explain_main(self) -> _Explanation:
         main, failure = self.main, self.main.failure
@@ -178,7 +217,7 @@ class PodState:
             is_looping = main.waiting_reason == "CrashLoopBackOff"
             return _Explanation(Reason.CRASH_LOOP, "CrashLoopBackOff", main) if is_looping else _Explanation()
         text = f"exited with {failure.code}: {failure.message}".strip(": ")[:256]
-        if failure.code in tuple(ExitCode):
+        if failure.is_about_data:
             return _Explanation(None, text, main)
         if main.waiting_reason in _STARTING or self._is_set_up_again():
             return _Explanation()
@@ -195,19 +234,22 @@ def error_in(message: str) -> str:
         return message
 
 
+def _last_end(container: Mapping[str, Any]) -> Mapping[str, Any]:
+    """How the container last ended, even if it is running again; empty if it never has."""
+    states = (container.get(name) or {} for name in ("state", "lastState"))
+    return next((state["terminated"] for state in states if state.get("terminated")), {})
+
+
 def _last_exit(container: Mapping[str, Any]) -> ContainerExit | None:
-    """How the container last ended, even if it is running again."""
-    for state_field in ("state", "lastState"):
-        terminated = (container.get(state_field) or {}).get("terminated")
-        if terminated is not None:
-            # If there is no termination message, fall back on the reason, such as OOMKilled. The generic
-            # reasons "Completed" and "Error" add nothing to the exit code.
-            reason = "" if terminated.get("reason") in ("Completed", "Error") else terminated.get("reason")
-            return ContainerExit(
-                code=int(terminated.get("exitCode", 0)),
-                finished_s=from_timestamp(terminated.get("finishedAt")),
-                message=str(terminated.get("message") or reason or "").strip()[:1024],
-                last_line=str(terminated.get("message") or "").strip().rpartition("\n")[2],
-                is_out_of_memory=reason == "OOMKilled",
-            )
-    return None
+    if not (terminated := _last_end(container)):
+        return None
+    # If there is no termination message, fall back on the reason, such as OOMKilled. The generic reasons
+    # "Completed" and "Error" add nothing to the exit code.
+    reason = "" if terminated.get("reason") in ("Completed", "Error") else terminated.get("reason")
+    return ContainerExit(
+        code=int(terminated.get("exitCode", 0)),
+        finished_s=from_timestamp(terminated.get("finishedAt")),
+        message=str(terminated.get("message") or reason or "").strip()[:1024],
+        last_line=str(terminated.get("message") or "").strip().rpartition("\n")[2],
+        is_out_of_memory=reason == "OOMKilled",
+    )

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from kvoperator.clients.kube import EVENTS, KubeReader
 from kvoperator.errors import KubeError
 from kvoperator.model.causes import NO_CLASS, pod_cause_in
-from kvoperator.model.observed import Observed, ObservedClaim
+from kvoperator.model.observed import NO_POD, Observed, ObservedClaim
 from kvoperator.model.pod_life import PodLife
 from kvoperator.model.reasons import Reason
 from kvoperator.model.spec import ClusterSpec
@@ -42,9 +42,14 @@ class WarningReader:
         self._clock = clock
         self._last_complete_s: float | None = None
         """When a pass last found that no pod and no volume was missing."""
+        self._attach_warnings: dict[str, WarningEvent] = {}
+        """By the uid of a pod without a sandbox. That a volume is still in use is reported only once."""
 
-    async def add_to(self, observed: Observed, spec: ClusterSpec) -> Observed:
-        """Add the warnings about the StatefulSet, its pods and its volume claims, if one isn't ready."""
+    async def add_to(self, observed: Observed, spec: ClusterSpec, event_refusal: str = "") -> Observed:
+        """Add the warnings about the StatefulSet, its pods and its volume claims, if one isn't ready.
+
+        ``event_refusal`` says why the operator's own Events are refused, if they are.
+        """
         workload = observed.workload
         now_s = self._clock()
         if workload is None or not (
@@ -58,11 +63,14 @@ class WarningReader:
             return observed
         # Earlier warnings had other causes.
         since_s = max(self._last_complete_s or 0.0, now_s - _MAX_AGE_S)
-        warnings = await latest_warnings(self._kube, observed.namespace, since_s)
+        warnings = self._with_attach_warnings(
+            await latest_warnings(self._kube, observed.namespace, since_s), observed
+        )
+        refusal = warnings[workload.uid].message or _why_missing(observed, workload.replicas, event_refusal)
         readers = {n: with_warning(pod, warnings) for n, pod in observed.readers.pods.items()}
         return replace(
             observed,
-            workload=replace(workload, warning=warnings[workload.uid].message),
+            workload=replace(workload, warning=refusal),
             pods=tuple(with_warning(pod, warnings) for pod in observed.pods),
             readers=replace(observed.readers, pods=readers),
             claims=tuple(
@@ -70,6 +78,22 @@ class WarningReader:
                 for claim in observed.claims
             ),
         )
+
+    def _with_attach_warnings(
+        self, latest: Mapping[str, WarningEvent], observed: Observed
+    ) -> Mapping[str, WarningEvent]:
+        known = {**self._attach_warnings, **latest}
+        self._attach_warnings = {
+            pod.uid: known[pod.uid]
+            for pod in observed.pods
+            if pod.placed_s is None and pod.uid in known and known[pod.uid].reason == "FailedAttachVolume"
+        }
+        return defaultdict(WarningEvent, {**latest, **self._attach_warnings})
+
+
+def _why_missing(observed: Observed, replicas: int, event_refusal: str) -> str:
+    is_missing = event_refusal and len(observed.pods) < replicas
+    return f"{NO_POD}, and the namespace's Events are refused too: {event_refusal}" if is_missing else ""
 
 
 def _is_unfinished(claim: ObservedClaim, spec: ClusterSpec) -> bool:

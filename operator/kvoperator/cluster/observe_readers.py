@@ -57,7 +57,7 @@ async def observe_readers(
         elif pod is not None:
             foreign_pod = pod_name
     # The cache and the API server list in different orders, but both must lead to the same plan.
-    pods = filter(None, (pod_from(stem, by_name[key], now_s) for key in sorted(by_name)))
+    pods = filter(None, (pod_from(stem, by_name[key]) for key in sorted(by_name)))
     pod_annotations = {
         pod_name: obj["metadata"].get("annotations") or {} for pod_name, obj in by_name.items()
     }

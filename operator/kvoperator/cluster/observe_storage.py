@@ -123,7 +123,7 @@ async def _why_not_passed(
         is_missing = means_missing_class(failure)
         return Reason.STORAGE_CLASS_MISSING if is_missing else Reason.PROVISIONING_FAILED, failure
     life = with_warning(PodState(pod, TRIAL).life(), warnings)
-    life = await tools.pods.judge(life, tools.kube, now_s, deadline_s)
+    life = await tools.pods.judge(life, tools.kube, now_s, deadline_s, owner_uid=uid)
     # The Job's container isn't restarted, so its failure is final.
     is_passing = life.is_failing and not life.is_stuck and life.phase != "Failed"
     return None if is_passing else life.cause, life.message

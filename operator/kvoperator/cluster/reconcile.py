@@ -221,7 +221,9 @@ class _Pass:
         observed = await with_cordons(observed, tools.kube)
         observed = await with_trial(tools, observed, spec)
         observed = await with_storage_room(tools.kube, observed)
-        observed = await self._history.warnings.add_to(observed, spec)
+        observed = await self._history.warnings.add_to(
+            observed, spec, tools.events.refusals.get(self._namespace, "")
+        )
         observed = await tools.pods.add_to(observed, spec, tools.kube, now_s)
         observed = self._history.with_refused_resizes(observed, spec, now_s)
         return observed, context_of(spec, observed, now_s, self._history.attempts[SERIAL])

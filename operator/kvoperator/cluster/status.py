@@ -41,7 +41,9 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
     """Write the status if it has changed, or if its `checkTime` is due for a refresh."""
     before: dict[str, Any] = cluster.get("status") or {}
     stamp = {key: before[key] for key in ("checkTime", "operatorLease") if key in before}
-    edit = edit_fields(before, status.conditions, status.observed_generation)
+    edit = edit_fields(
+        before, status.conditions, status.observed_generation, is_applied=status.is_spec_applied
+    )
     patch = merge_patch(before, stamp | status.to_json() | {key: edit[key] for key in edit if edit[key]})
     if status.checked_s is not None:
         lease = f"{tools.operator_namespace}/{tools.lease_name}"

@@ -97,7 +97,12 @@ class DeletePod:
     uid: str
     why: str
     is_forced: bool = False
-    """Don't wait for the kubelet. Only for pods on lost nodes, whose members were removed or given up."""
+    """Don't wait for the kubelet. Only for a pod that can't stop, and whose member was removed or given up.
+
+    Its process can't harm the data, even if it runs again. The members refuse its ID, no Service or DNS name
+    leads to it, and its successor gets another volume. If it is the survivor of a recovery, the lock on its
+    data directory keeps a second process out.
+    """
     has_clients: bool = True
     """If False, the pod gets no grace period for its clients to leave."""
 

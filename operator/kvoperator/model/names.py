@@ -82,7 +82,7 @@ ALLOW_USERS: Final = f"{GROUP}/allow-users"
 ANNOTATION_LISTED_USERS: Final = f"{GROUP}/listed-users"
 """On a KVCluster: the KVUsers in the chart's values and the release's revision, separated by commas."""
 ANNOTATION_LISTED_BY: Final = f"{GROUP}/listed-by"
-"""On a KVUser that Helm keeps: the KVCluster that lists it. It is deleted once the list lacks it."""
+"""On a KVUser that Helm keeps: CLUSTER/KVUSER. It is deleted once that cluster's list lacks it."""
 
 # What the operator keeps on a KVCluster, because a backup has no status
 ANNOTATION_IDENTITY: Final = f"{GROUP}/identity"

@@ -153,6 +153,8 @@ class ClusterStatus:
     voter_zones: int | None = None
     checked_s: float | None = None
     """When the pass queried the members; None if it didn't. A new time alone triggers no status write."""
+    is_spec_applied: bool = False
+    """No change that the spec asks for is waiting, although something may be broken."""
     why_empty: str = ""
     """Why `autoRestore` restored nothing. Set only when the bootstrap is recorded, and only for an Event."""
     sections: Mapping[str, Any] = field(default_factory=dict)

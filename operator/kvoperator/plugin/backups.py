@@ -18,10 +18,9 @@ from kvoperator.model.reading import SpecError
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import SNAPSHOTS, Json, KubectlError, at
-from kvoperator.plugin.lifecycle import new_token
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.places import with_place
-from kvoperator.plugin.requests import check_not_reverted
+from kvoperator.plugin.requests import check_not_reverted, new_token
 from kvoperator.plugin.session import plugin_session
 from kvoperator.plugin.waiting import WaitOptions, note, require_operator, waits
 

@@ -1,7 +1,6 @@
 """hibernate, wake, restart, retry-upgrade and promote: the requests about a whole cluster."""
 
 import time
-from datetime import UTC, datetime
 
 import click
 from kvtools.ctl.session import CommandFailedError
@@ -16,19 +15,14 @@ from kvoperator.plugin.cluster import Cluster, is_pod_ready
 from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import CLUSTERS, Json, at
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
-from kvoperator.plugin.requests import check_not_reverted
+from kvoperator.plugin.requests import check_not_reverted, new_token
 from kvoperator.plugin.session import plugin_session
 from kvoperator.plugin.waiting import YES, WaitOptions, confirm, require_operator, waits
 
-__all__ = ["hibernate", "new_token", "promote", "restart", "retry_upgrade", "wake"]
+__all__ = ["hibernate", "promote", "restart", "retry_upgrade", "wake"]
 
 _FAILED_PHASES = (UpgradePhase.REFUSED, UpgradePhase.ROLLED_BACK)
 _RETRY_BY_HAND = "remove spec.follow.promote and set it again"
-
-
-def new_token() -> str:
-    """A fresh value for an annotation that triggers an action whenever it changes."""
-    return datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
 
 
 def _undone(field: str) -> CommandFailedError:

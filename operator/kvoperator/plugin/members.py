@@ -13,7 +13,6 @@ from kvoperator.model.status import OperationType
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import CLUSTERS
-from kvoperator.plugin.lifecycle import new_token
 from kvoperator.plugin.options import CLUSTER_ARGUMENT, MEMBER_COMPLETION, MEMBER_OR_READER_COMPLETION
 from kvoperator.plugin.requests import request
 from kvoperator.plugin.session import plugin_session
@@ -182,7 +181,7 @@ def recover(member: str | None, yes: bool, wait: WaitOptions) -> None:
     done = request(
         cluster,
         names.ANNOTATION_RECOVER_FROM,
-        f"{survivor}/{new_token()}",  # each value acts only once
+        survivor,
         wait,
         has_begun=lambda latest: _has_operation(latest, OperationType.RECOVER, survivor) or is_alone(latest),
         is_done=lambda latest: latest.is_settled,

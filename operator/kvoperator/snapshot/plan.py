@@ -92,7 +92,12 @@ def plan_snapshot(spec: SnapshotSpec, observed: ObservedSnapshot, now_s: float) 
         succeeded = _final_plan(observed, now_s, SnapshotPhase.SUCCEEDED, "", artifact)
         return replace(succeeded, deletes_job=bool(_result(job).get(WRITE_ONLY)))
     if job.has_failed:
-        return _final_plan(observed, now_s, SnapshotPhase.FAILED, _failure(job))
+        return _final_plan(
+            observed,
+            now_s,
+            SnapshotPhase.FAILED,
+            _failure(job, Reader(observed.status, "status").text("message")),
+        )
     phase = SnapshotPhase.RUNNING if job.is_running else SnapshotPhase.PENDING
     status = _status(observed, now_s, phase, job.pod_message)
     return SnapshotPlan(status=status, job=None, phase=phase, requeue_after_s=_POLL_S)
@@ -207,9 +212,10 @@ def _artifact(spec: SnapshotSpec, observed: ObservedSnapshot, job: ObservedJob) 
     )
 
 
-def _failure(job: ObservedJob) -> str:
+def _failure(job: ObservedJob, last_message: str | None) -> str:
+    """At its deadline, a Job deletes its pod. Only the last message then says why that didn't start."""
     result = Reader(_result(job), "result")
-    reason = result.text("error") or job.agent_message or job.pod_message
+    reason = result.text("error") or job.agent_message or job.pod_message or last_message
     if job.failure and reason:
         return f"{reason} ({job.failure})"
     return reason or job.failure or "the Job failed and gave no reason"

@@ -300,8 +300,8 @@ def job_from(job: Manifest, pods: list[Manifest], owner_uid: str) -> ObservedJob
             lingering_pod = (pod["metadata"]["name"], pod["metadata"]["uid"])
             agent_exit_code = last_exit.code
         is_running = is_running or state.main.is_running
-        if last_exit is None and (life := state.life()).cause is not None:
-            pod_message = life.detail
+        life = state.life()
+        pod_message = life.eviction or (life.detail if last_exit is None else "") or pod_message
     is_last_try = status.get("failed", 0) >= job.get("spec", {}).get("backoffLimit", 0)
     return ObservedJob(
         uid=job["metadata"]["uid"],

@@ -9,7 +9,6 @@ from kvoperator.clients.events import Event
 from kvoperator.clients.feeds import key_of
 from kvoperator.clients.kube import CLUSTERS, USERS, Manifest
 from kvoperator.model.names import ANNOTATION_LISTED_BY, ANNOTATION_LISTED_USERS
-from kvoperator.model.requests import owned_annotations
 from kvoperator.model.status import from_timestamp
 
 __all__ = ["delete_if_unlisted", "is_unlisted"]
@@ -20,11 +19,17 @@ def _annotation(obj: Manifest, name: str) -> str | None:
     return value
 
 
+def _lister(user: Manifest) -> str:
+    """The KVCluster in CLUSTER/KVUSER. There is none if somebody has copied that from another KVUser."""
+    cluster, _, name = (_annotation(user, ANNOTATION_LISTED_BY) or "").partition("/")
+    return cluster if name in ("", user["metadata"]["name"]) else ""
+
+
 def is_unlisted(user: Manifest, cluster: Manifest | None) -> bool:
     if cluster is None or (listed := _annotation(cluster, ANNOTATION_LISTED_USERS)) is None:
         return False
     namespace, name = key_of(user)
-    is_of_chart = key_of(cluster) == (namespace, _annotation(user, ANNOTATION_LISTED_BY))
+    is_of_chart = key_of(cluster) == (namespace, _lister(user))
     return is_of_chart and name not in listed.split(",")
 
 
@@ -33,14 +38,15 @@ def _is_newer_than_list(user: Manifest, cluster: Manifest) -> bool:
     written_s = [
         from_timestamp(entry.get("time"))
         for entry in cluster["metadata"].get("managedFields") or ()
-        if ANNOTATION_LISTED_USERS in owned_annotations(entry)
+        if f"f:{ANNOTATION_LISTED_USERS}"
+        in (entry.get("fieldsV1") or {}).get("f:metadata", {}).get("f:annotations", {})
     ]
     return bool(written_s) and from_timestamp(user["metadata"].get("creationTimestamp")) > max(written_s)
 
 
 async def delete_if_unlisted(tools: Tools, user: Manifest) -> bool:
     """Return whether the KVUser is gone."""
-    (namespace, name), lister = key_of(user), _annotation(user, ANNOTATION_LISTED_BY)
+    (namespace, name), lister = key_of(user), _lister(user)
     if not lister or not is_unlisted(user, await tools.cache.get(CLUSTERS, namespace, lister)):
         return False
     # The cache may have a new KVUser before it has the list that names it.

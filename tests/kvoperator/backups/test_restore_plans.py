@@ -224,6 +224,7 @@ async def test_a_cluster_that_loses_all_volumes_waits_for_its_bucket_and_comes_b
     lose_volumes(world)
     await turns(world, 3, seconds=30)
     await until(world, "Preparing")
+    await turns(world, 8)  # the pods that have checked the volumes stop
     await turns(world, 5, seconds=300)
     assert world.condition("Ready")["reason"] == "RestoreFailed"
     world.agent_error = ""

@@ -129,7 +129,12 @@ def test_names_and_logs_do_not_change_the_cause(status: dict[str, object], cause
 def test_a_native_sidecar_that_runs_again_hides_no_cause(
     main: dict[str, object], cause: Reason | None
 ) -> None:
-    proxy = {"name": "proxy", "state": {"running": {}}, "lastState": {"terminated": {"exitCode": 255}}}
+    proxy = {
+        "name": "proxy",
+        "state": {"running": {}},
+        "lastState": {"terminated": {"exitCode": 255}},
+        "started": True,
+    }
     spec = {"initContainers": [{"name": "proxy", "restartPolicy": "Always"}]}
     life = PodState(
         {"spec": spec, "status": {**main, "initContainerStatuses": [proxy]}}, names.CONTAINER
@@ -139,8 +144,8 @@ def test_a_native_sidecar_that_runs_again_hides_no_cause(
 
 def test_a_pod_that_is_being_stopped_has_not_failed() -> None:
     pod = ObservedPod(name="demo-0", uid="1", ordinal=0, cause=Reason.INIT_FAILED, is_stuck=True)
-    assert pod.has_failed
-    assert not replace(pod, is_terminating=True).has_failed
+    assert pod.is_failing
+    assert not replace(pod, is_terminating=True).is_failing
 
 
 async def test_a_snapshot_that_does_not_exist() -> None:

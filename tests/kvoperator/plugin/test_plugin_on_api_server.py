@@ -17,7 +17,6 @@ import pytest
 import yaml
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.readers import reader_labels
-from kvoperator.model.requests import set_by_command
 from kvoperator.model.status import from_timestamp
 from kvoperator.plugin import waiting
 from kvoperator.plugin.app import run
@@ -184,7 +183,7 @@ def test_replace_waits_until_the_new_member_votes(apps: Namespace) -> None:
     apps.cluster()
 
     def begin() -> None:
-        assert apps.take_request() == {"kvcluster.dev/replace-member": "demo-1"}
+        assert without_tokens(apps.take_request()) == {"kvcluster.dev/replace-member": "demo-1"}
         apps.report(members=[*members("a"), {"name": "demo-1", "id": "d", "role": "Learner"}])
 
     text = apps.succeeds("replace demo-1 --yes", begin, lambda: apps.report(members=members("a", "d", "c")))
@@ -306,9 +305,8 @@ def test_a_request_is_the_plugins_own_even_if_a_manifest_has_set_it(apps: Namesp
     name = "kvcluster.dev/replace-member"
     apps.create("KVCluster", "demo", metadata={"name": "demo", "annotations": {name: "demo-1"}}, spec={})
     apps.report()
-    assert not set_by_command(apps.live()["metadata"])
     apps.succeeds("replace demo-1 --yes --no-wait")
-    assert set_by_command(apps.live()["metadata"]) == {name}
+    assert apps.live()["metadata"]["annotations"][name].startswith("demo-1/")
     assert managers(apps, name) == {"kvcluster-plugin"}
 
 

@@ -162,7 +162,7 @@ def test_a_user_of_the_parent_chart_can_change_everything(tmp_path: Path) -> Non
         assert one(objects, kind)["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
     of_cluster, of_user = (one(objects, kind)["metadata"]["annotations"] for kind in ("KVCluster", "KVUser"))
     assert of_cluster["kvcluster.dev/listed-users"] == "release-etcd-app,revision=1"
-    assert of_user["kvcluster.dev/listed-by"] == "release-etcd"
+    assert of_user["kvcluster.dev/listed-by"].startswith("release-etcd/release-etcd-")
     assert of_user["argocd.argoproj.io/sync-options"] == "Delete=false"
 
 

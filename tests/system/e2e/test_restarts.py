@@ -35,7 +35,7 @@ def test_three_rolling_restarts_and_a_replacement(
         application.check(notes)
     with timeline.step("... and the leader is replaced") as notes:
         leader, before = settled.leader(), settled.member_ids()
-        settled.annotate("replace-member", leader)
+        settled.annotate("replace-member", f"{leader}/{uuid4().hex}")
         eventually(
             "it has a new ID", lambda: settled.member_ids().get(leader) not in (None, before[leader]), 240
         )

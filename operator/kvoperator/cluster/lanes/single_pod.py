@@ -73,17 +73,17 @@ def deletion(obj: Manifest, why: str) -> Iterator[Change[Delete]]:
 
 
 def eviction(pod: Manifest, life: PodLife, *, is_silent: bool) -> Change[Delete] | None:
-    """The forced deletion of a pod on a lost node. ``is_silent``: the pod itself doesn't respond.
+    """The forced deletion of a pod that can't stop. ``is_silent``: the pod itself doesn't respond.
 
     The pod may still run. That does no harm, because an archive accepts changes only from the newest
     archiver, and members only from the newest follower.
     """
     metadata, name = pod["metadata"], pod["metadata"]["name"]
-    is_lost = life.is_node_lost and (is_silent or life.is_terminating)
+    is_lost = life.cannot_stop and (is_silent or life.is_terminating)
     if not is_lost or metadata.get("deletionGracePeriodSeconds") == 0:
         return None
     action = Delete("Pod", name, metadata["uid"], is_forced=True)
-    return change(action, name, f"replacing pod {name}: its node is lost")
+    return change(action, name, f"replacing pod {name}: {life.why_it_stays}")
 
 
 def replacement(pod: Manifest, workload: Manifest, *, is_own_pod: bool) -> Change[Delete] | None:
@@ -119,7 +119,7 @@ def change(action: _A, subject: str, description: str, *, is_routine: bool = Tru
 
 def why_stuck(pod: PodLife, name: str, namespace: str) -> str:
     """The message for a pod that takes too long to start or to stop; empty for any other."""
-    if not pod.is_stuck:
+    if not pod.is_stuck or (pod.is_running and not pod.is_terminating):  # it works without its sidecars
         return ""
     if pod.is_terminating:
         return f"{name} doesn't stop. Check its node and its finalizers"

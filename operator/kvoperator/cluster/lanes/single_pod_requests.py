@@ -39,7 +39,7 @@ async def life_of(
     is_stuck = tools.pods.is_creation_stuck(uid, refusal, now_s, deadline_s)
     if pod is None:
         return PodLife(message=refusal or "", detail=refusal or "", is_stuck=is_stuck)
-    return await tools.pods.judge(life, tools.kube, now_s, deadline_s)
+    return await tools.pods.judge(life, tools.kube, now_s, deadline_s, owner_uid=context.observed.uid)
 
 
 async def recent_warnings(context: Context, tools: Tools) -> Mapping[str, WarningEvent]:

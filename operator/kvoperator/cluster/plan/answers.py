@@ -49,9 +49,9 @@ def stale_requests(observed: Observed) -> list[ConsumeAnnotation]:
 
 
 def ignored_requests(observed: Observed) -> dict[str, str]:
-    """Why each annotation that has gone back to an earlier value does nothing."""
+    """Why each annotation that has come back with an answered value does nothing."""
     return {
         name: f"{name}={shortened(observed.annotations[name], _MAX_VALUE_LENGTH)} is refused: it was "
-        "answered before, and seems to come from a manifest. To ask again, give it a new value"
+        "answered before. To ask again, give it a new value"
         for name in observed.requests.ignored()
     }

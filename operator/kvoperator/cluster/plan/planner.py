@@ -28,6 +28,7 @@ from kvoperator.cluster.plan.modes import hibernated
 from kvoperator.cluster.plan.modes.storage.goal import storage_goal
 from kvoperator.cluster.plan.modes.storage.new_volumes import member_goal
 from kvoperator.cluster.plan.modes.table import MODES, SETTLED, Rule
+from kvoperator.cluster.plan.report.applied import is_spec_applied
 from kvoperator.cluster.plan.report.status import report
 from kvoperator.cluster.plan.steps import evidence, sickness
 from kvoperator.cluster.plan.wanted_workload import wanted_workload
@@ -93,14 +94,15 @@ def plan(
     sections = {
         name: section for proposal in proposals.values() for name, section in proposal.sections.items()
     }
+    status = report(
+        context, reported, operation, conditions, {**previous_status.sections, **sections}, refusal
+    )
     return Plan(
         action=decision.action,
         changes=changes,
         lets_other_lanes_act=decision.lets_other_lanes_act,
         is_brief=_is_brief(context, decision, changes.values()),
-        status=report(
-            context, reported, operation, conditions, {**previous_status.sections, **sections}, refusal
-        ),
+        status=replace(status, is_spec_applied=not (pending_work or refusal) and is_spec_applied(context)),
         reason=reported.reason,
         message=reported.message,
         requeue_after_s=min(

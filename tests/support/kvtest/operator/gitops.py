@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from kvoperator.clients.kube import CLUSTERS, Manifest
 from kvtest.operator.world import NAME, NAMESPACE, World
 
-__all__ = ["GitController", "kubectl_annotate"]
+__all__ = ["GitController", "is_ready_for_flux", "kubectl_annotate"]
 
 _FLUX = "kustomize-controller"
 
@@ -14,6 +14,15 @@ def kubectl_annotate(world: World, name: str, value: str | None, manager: str = 
     """As on the API server, setting the present value changes nothing, not even the field's manager."""
     if (live := _cluster(world)) and live["metadata"].get("annotations", {}).get(name) != value:
         _set(world, name, value, manager, "Update")
+
+
+def is_ready_for_flux(obj: Manifest) -> bool:
+    """The check of charts/kvcluster/files/flux-health.yaml."""
+    status, generation = obj.get("status", {}), obj["metadata"]["generation"]
+    holds = {one["type"]: one["status"] == "True" for one in status.get("conditions", ())}
+    is_settled = status.get("settledGeneration") == generation and holds.get("Available", True)
+    is_ready = is_settled or any(map(holds.get, ("Ready", "Hibernated", "Paused")))
+    return status.get("observedGeneration") == generation and is_ready
 
 
 class GitController:

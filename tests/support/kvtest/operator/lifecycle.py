@@ -6,6 +6,7 @@ The delays come from a generator of their own.
 
 import json
 import random
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Final
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from kvoperator.clients.kube import CLAIMS, JOBS, PODS, Manifest, ResourceType
 from kvoperator.model import names
 from kvoperator.model.quantity import parse_quantity
-from kvoperator.model.status import to_timestamp
+from kvoperator.model.status import from_timestamp, to_timestamp
 from kvtest.operator.pace import BRIEF, Pace, Span
 from kvtest.operator.pod_states import starting_status, stopped_status
 
@@ -68,6 +69,10 @@ class Lifecycle:
     """Names of pods whose volumes are still attached to a lost node."""
     abandoned: set[str] = field(default_factory=set)
     """The uids of pods on lost nodes. They pass through no more states."""
+    mounts: dict[str, tuple[str, str]] = field(default_factory=dict)
+    """The name and uid of the pod that has last got each PVC. All volumes are ReadWriteOnce."""
+    obstacle: Callable[[Manifest], bool] | None = None
+    """It may hold up any pod for good."""
 
     def _is_over(self, world: "World", span: Span, *key: str) -> bool:
         """False when it is first asked."""
@@ -88,6 +93,9 @@ class Lifecycle:
 
     def holds(self, world: "World", pod: Manifest) -> bool:
         """Report the state that the pod is passing through. Return False if the kubelet may go on."""
+        return bool(self.obstacle and self.obstacle(pod)) or self.is_on_its_way(world, pod)
+
+    def is_on_its_way(self, world: "World", pod: Manifest) -> bool:
         if pod["metadata"]["uid"] in self.abandoned:
             return False
         if "deletionTimestamp" in pod["metadata"]:
@@ -102,7 +110,7 @@ class Lifecycle:
         while stages:
             stage = stages[0]
             if stage.name == "volume":
-                if not self._has_volume(world, pod):
+                if not (self._has_volume(world, pod) and self._may_attach(world, pod)):
                     return True
             elif stage.until_s is None:
                 stage.until_s = world.now_s + (inf if inf in stage.span else self.random.uniform(*stage.span))
@@ -197,6 +205,27 @@ class Lifecycle:
             self.placed.add(claim["metadata"]["uid"])
         return not pending
 
+    def _may_attach(self, world: "World", pod: Manifest) -> bool:
+        """A volume stays on its node until its pod has ended. Only a pod with an affinity joins that one."""
+        metadata, affinity = pod["metadata"], pod["spec"].get("affinity") or {}
+        for claim in filter(None, (one.get("persistentVolumeClaim") for one in _volumes(pod))):
+            name, uid = self.mounts.get(claim["claimName"], ("", ""))
+            user = world.kube.find(PODS, metadata["namespace"], name) if name != metadata["name"] else None
+            if (
+                not user
+                or user["metadata"]["uid"] != uid
+                or user["status"]["phase"] in ("Succeeded", "Failed")
+            ):
+                self.mounts[claim["claimName"]] = metadata["name"], metadata["uid"]
+            elif "podAffinity" not in affinity:
+                if not pod["status"].get("containerStatuses"):
+                    world._warn(
+                        pod, "FailedAttachVolume", f"Multi-Attach error: the volume is used by {name}"
+                    )
+                    _show(world, pod, starting_status(pod, world.now_s))
+                return False
+        return True
+
     def _is_stopping(self, world: "World", pod: Manifest) -> bool:
         """The containers end at once. The object stays until the network and the volumes are released."""
         uid = pod["metadata"]["uid"]
@@ -246,7 +275,14 @@ class Lifecycle:
             metadata, name = job["metadata"], f"{job['metadata']['name']}-job-x"
             if names.LABEL_SNAPSHOT not in metadata.get("labels", {}) or job.get("status"):
                 continue
-            if (pod := kube.find(PODS, namespace, name)) is None:
+            pod = kube.find(PODS, namespace, name)
+            age_s = world.now_s - from_timestamp(metadata["creationTimestamp"])
+            if age_s > job["spec"].get("activeDeadlineSeconds", inf):
+                failed = {"type": "Failed", "status": "True", "reason": "DeadlineExceeded"}
+                kube.update(JOBS, job, lambda one, failed=failed: one.update(status={"conditions": [failed]}))
+                if pod is not None:
+                    kube.remove(PODS, pod)
+            elif pod is None:
                 template, owners = job["spec"]["template"], [{"kind": "Job", "uid": metadata["uid"]}]
                 own = {
                     **template["metadata"],
@@ -259,6 +295,9 @@ class Lifecycle:
             elif pod["status"]["phase"] == "Succeeded":
                 done = {"succeeded": 1, "conditions": [{"type": "Complete", "status": "True"}]}
                 kube.update(JOBS, job, lambda one, done=done: one.update(status=done))
+            elif pod["status"]["phase"] == "Failed":
+                failed = {"type": "Failed", "status": "True", "reason": "BackoffLimitExceeded"}
+                kube.update(JOBS, job, lambda one, failed=failed: one.update(status={"conditions": [failed]}))
             elif not self.holds(world, pod):
                 state, phase = {"running": {}}, "Running"
                 if self._is_over(world, self.pace.init_s, "snapshot", metadata["uid"]):

@@ -302,9 +302,8 @@ def _finish(world: Site, job: dict) -> dict:
 
 
 async def practise_replacement(calendar: Calendar) -> None:
-    kubectl_annotate(
-        calendar.world, names.ANNOTATION_REPLACE_MEMBER, names.pod_name(NAME, calendar.random.randrange(3))
-    )
+    request = f"{names.pod_name(NAME, calendar.random.randrange(3))}/{calendar.world.now_s:.0f}"
+    kubectl_annotate(calendar.world, names.ANNOTATION_REPLACE_MEMBER, request)
 
 
 async def practise_restore(calendar: Calendar) -> None:

@@ -87,7 +87,7 @@ def test_a_member_is_replaced_even_if_operators_are_killed(
     members = demo.member_ids()
     victim = sorted(set(members) - {demo.leader()})[-1]
     with timeline.step("a member replaced, operators killed meanwhile") as step_notes:
-        demo.annotate("replace-member", victim)
+        demo.annotate("replace-member", f"{victim}/{time.time()}")
         kill_when(f"{victim} was removed", lambda: members[victim] not in ids(demo), release, faults)
         eventually(f"{victim} was replaced", lambda: len(ids(demo)) == 3, SETTLE_TIMEOUT_S)
         demo.wait_settled(3, SETTLE_TIMEOUT_S)

@@ -50,6 +50,7 @@ _VOLATILE_FIELDS: Final = frozenset({"latestTime", "latestRevision", "lagSeconds
 """These fields change all the time, so their updates are throttled. Each write of the status wakes everybody
 who watches KVClusters."""
 _MAX_LISTED_GAPS: Final = 10
+_OTHER_KEY: Final = "OtherKey"
 
 
 _STATUS: Final[Mapping[str, ConditionStatus]] = {
@@ -101,8 +102,9 @@ def report(context: Context, backup: BackupSpec, live: ObservedArchiver) -> Back
     is_due |= context.mode is Mode.HIBERNATED
     relevant = changed if is_due or not has_report else changed - _VOLATILE_FIELDS
     has_changed = bool(relevant) or status.keys() != old_status.keys()
+    lacks_old_key = reason == Reason.PROOF_FAILED and "proofError" not in status  # new backups still work
     condition = context.condition(
-        ConditionType.BACKUP_READY, _STATUS.get(reason, ConditionStatus.FALSE), *diagnosis
+        ConditionType.BACKUP_READY, lacks_old_key or _STATUS.get(reason, ConditionStatus.FALSE), *diagnosis
     )
     keeps_old_status = not has_changed and old_condition is not None and old_condition.reason == reason
     if keeps_old_status and old_condition is not None and reason == Reason.BACKUP_FAILING:
@@ -248,6 +250,12 @@ def _diagnose(
 def _diagnose_healthy(
     context: Context, backup: BackupSpec, archive: ArchiverReport, location: str
 ) -> _Diagnosis:
+    if locked := [last for _, last, why in archive.unproven if why == _OTHER_KEY]:
+        return Reason.PROOF_FAILED, (
+            f"no present key opens the backups up to revision {max(locked)}, so they can't be restored. Add "
+            f"the old key to Secret {backup.target.key_secret}, and delete pod "
+            f"{archiver_name(context.observed.name)}-0. Or wait until the retention deletes them"
+        )
     if _is_in_namespace(context, backup):
         return advise(
             Reason.BACKUP_IN_NAMESPACE if backup.has_auto_restore else Reason.BACKED_UP,
@@ -272,7 +280,7 @@ def _pod_failure(context: Context, live: ObservedArchiver) -> str:
     if live.workload is not None and not is_own(context, live.workload):
         return f"StatefulSet {name} already exists, and the operator did not create it"
     pod = live.life
-    if pod.is_node_unreachable and live.report is None:
+    if pod.is_node_lost and live.report is None:
         return f"the node of {name}-0 is unreachable"
     if crash := pod.crash_loop(context.now_s - _CRASH_WINDOW_S):
         advice = ". Raise spec.backup.resources" if crash.is_out_of_memory else ""

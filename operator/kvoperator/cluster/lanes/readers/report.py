@@ -84,8 +84,8 @@ def _why_not_serving(readers: Readers, ordinal: int, warnings: Warnings) -> tupl
     changing, unhealthy = Reason.READERS_CHANGING, Reason.READERS_UNHEALTHY
     if pod is None:
         return unhealthy if warnings.is_creation_stuck else changing, warning or "waiting for its pod"
-    if pod.is_node_lost:
-        return unhealthy, "its node is unreachable"
+    if pod.cannot_stop:
+        return unhealthy, pod.why_it_stays
     if pod.is_terminating or ordinal >= readers.replicas:
         return changing, "stopping"
     if context.view.membership is None:
@@ -93,9 +93,10 @@ def _why_not_serving(readers: Readers, ordinal: int, warnings: Warnings) -> tupl
     is_member = any(n == ordinal for n, _ in readers.members)
     if not is_member and (refusal := context.observed.readers.refusals.get(pod.name)):
         return Reason.READERS_REFUSED, refusal
-    if not pod.is_running:
+    if pod.is_stuck or not pod.is_running:
         # A new pod may start before its predecessor's member is removed. It then exits, and is replaced.
-        is_too_early = pod.has_given_up and context.now_s - max(pod.created_s, pod.placed_s or 0) < START_S
+        is_refused = pod.last_exit is not None and pod.last_exit.is_about_data
+        is_too_early = is_refused and context.now_s - max(pod.created_s, pod.placed_s or 0) < START_S
         is_stuck = (pod.is_stuck and not is_too_early) or means_missing_class(warning)
         return unhealthy if is_stuck else changing, warning or pod.message or "starting"
     if not is_member:

@@ -11,11 +11,11 @@ from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.claims import Home, classify
 from kvoperator.cluster.plan.facts.network import is_name_taken, wanted_policy
 from kvoperator.cluster.plan.facts.past import former_id
-from kvoperator.cluster.plan.remedies import by_deleting, by_patch, fresh_start
+from kvoperator.cluster.plan.remedies import by_annotating, by_deleting, by_patch, fresh_start
 from kvoperator.manifests.metadata import is_owned_by, owning_cluster
 from kvoperator.model import names
 from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, PatchClaim
-from kvoperator.model.advice import Advice, Outcome, Remedy, as_word
+from kvoperator.model.advice import Advice, Outcome, Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
 from kvoperator.model.status import parse_id
@@ -155,7 +155,6 @@ def check_volumes(context: Context) -> Decision | None:
 
 def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Decision:
     observed = context.observed
-    namespace_flag = f"-n {context.observed.namespace}"
     claims_with_id_first = sorted(foreign, key=lambda claim: claim.cluster_id is None)
     former_cluster = next(
         (cluster for claim in claims_with_id_first if (cluster := _former_cluster(claim))), "unknown"
@@ -176,10 +175,8 @@ def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Deci
         ". If the volumes were copied from another namespace, adopt-volumes could disturb the original, so "
         f"use the annotation {request} instead"
     )
-    adopt = Remedy(
-        "To continue with that cluster",
-        f"kubectl annotate kvcluster {observed.name} "
-        f"{as_word(f'{names.ANNOTATION_ADOPT_VOLUMES}={former_cluster}')} {namespace_flag}",
+    adopt = by_annotating(
+        observed, "To continue with that cluster", names.ANNOTATION_ADOPT_VOLUMES, former_cluster
     )
     problem = f"an earlier cluster of this name has left {what}{warning if may_be_copied else ''}"
     decision = wait(problem, adopt, *_fresh_start_remedies(context, claims), reason=Reason.FOREIGN_VOLUME)

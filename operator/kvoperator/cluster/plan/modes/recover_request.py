@@ -131,10 +131,32 @@ def recovery_advice(context: Context) -> Advice | None:
     if context.spec.is_hibernated or context.mode is Mode.RESTORING:
         return None
     best = _best_survivor(context)
-    if best is None or _loses_volume(context, best) or _ready_quorum(context):
+    if best is None or _loses_volume(context, best) or _ready_quorum(context) or _quorum_can_return(context):
         return None
     applied = {context.pod_name(n): index for n, index in _applied_indexes(context).items()}
     return Advice(recoverFrom=context.pod_name(best), appliedEntries=applied)
+
+
+def _quorum_can_return(context: Context) -> bool:
+    """Whether enough members lack only a pod that starts. Correcting that loses no write."""
+    members = context.observed.status.member_ids
+    held_up = {n for n in members if _lacks_only_pod(context, n)}
+    return bool(held_up) and len(held_up | _leaderless_ordinals(context)) >= quorum_of(len(members))
+
+
+def _lacks_only_pod(context: Context, ordinal: int) -> bool:
+    """Whether Kubernetes names a cause that has nothing to do with the member's node, volume or data."""
+    observed = context.observed
+    pod, claim = observed.pod(ordinal), observed.claim(ordinal)
+    if claim is None or claim.is_terminating or claim.member_id is None or claim.phase != "Bound":
+        return False
+    if pod is None:
+        return bool(observed.obstacle(ordinal))
+    if pod.is_running or pod.is_terminating or pod.is_node_lost or pod.is_pinned or pod.last_exit:
+        return False
+    if pod.cause is Reason.UNSCHEDULABLE:
+        return pod.lacks_room
+    return bool(pod.message) and pod.cause not in (Reason.MOUNT_FAILED, Reason.VOLUME_PENDING)
 
 
 def explain_lost_quorum(context: Context, reason: Reason, problem: str) -> Diagnosis:
@@ -153,6 +175,7 @@ def explain_lost_quorum(context: Context, reason: Reason, problem: str) -> Diagn
         )
     if recovery_advice(context) is None:
         hint = ". For advice, unset spec.hibernated" if context.spec.is_hibernated else ""
+        hint += ". Correct that, and no write is lost" if _quorum_can_return(context) else ""
         return advise(reason, problem + hint)
     purpose = (
         "If the other members are lost for good, make sure that they no longer run (switch off unreachable "
@@ -219,7 +242,7 @@ def _can_choose_again(context: Context, recovery: Operation) -> bool:
     if recovery.step is Step.RESTART_POD:
         return len(context.observed.status.member_ids) == 1 and _needs_unknown_voters(context)
     pod = context.observed.pod(recovery.ordinal)
-    is_down = pod is None or pod.is_node_lost or not pod.is_running
+    is_down = pod is None or pod.cannot_stop or not pod.is_running
     if recovery.step in (Step.START_POD, Step.DISCARD_VOLUME):
         return is_down or _needs_unknown_voters(context) or has_lost_volume(context, recovery)
     is_waiting = pod_of_deleted_claim(context.observed, context.view) is not None

@@ -148,7 +148,7 @@ def _step_done(message: str) -> Decision:
 def _stop_all(context: Context, operation: Operation) -> Decision | None:
     if pod := pod_of_deleted_claim(context.observed, context.view):
         purpose = "Then, if its node is switched off" if pod.is_node_lost else "Then"
-        force = " --force" if pod.is_node_lost else ""
+        force = " --force" if pod.cannot_stop else ""
         remedy = by_deleting(context.observed, purpose, f"pod {pod.name}{force}", Outcome.MAY_LOSE_WRITES)
         problem = f"the recovery waits. {how_to_keep_volume(context, pod.ordinal)}"
         return wait(problem, remedy, reason=Reason.TERMINATING)

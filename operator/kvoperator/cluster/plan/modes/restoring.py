@@ -10,10 +10,11 @@ The current data must be saved first, and a failed restore must leave it intact.
 4. Swapping: the first member starts on the restored data. Once it serves, the other volumes are deleted, and
    the cluster grows to ``spec.replicas``.
 
-With `backup.autoRestore`, a cluster that has lost all volumes begins at step 2. In step 3, each pod then
-proves that its volume is empty.
+With `backup.autoRestore`, a cluster that has lost all volumes begins at step 2, in which each pod then
+proves that its volume is empty. Only the first pod of step 3 mounts the backups, as one node at a time can.
 
 The first volume claim records the phase, so the work outlasts the status, the request and the KVCluster.
+While that volume is empty and may be replaced, the StatefulSet has a copy.
 """
 
 from collections.abc import Mapping
@@ -26,12 +27,14 @@ from kvoperator.cluster.plan.modes.founding import last_known_members
 from kvoperator.cluster.plan.modes.restore_request import has_lost_volumes, new_request, refusal
 from kvoperator.cluster.plan.steps import pods
 from kvoperator.cluster.plan.steps.start_again import SurvivorSteps
+from kvoperator.cluster.plan.steps.volumes import delete_volume
 from kvoperator.cluster.plan.steps.workload import apply_workload, scale_to
 from kvoperator.model import names
 from kvoperator.model.actions import DeletePod, PatchClaim
-from kvoperator.model.conditions import Reason
+from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_RESTORE
 from kvoperator.model.observed import ClusterId, Observed, hex_id
+from kvoperator.model.pod_life import NODE_WAIT_S
 from kvoperator.model.restore import Failure, Phase, Progress
 from kvoperator.model.status import parse_id
 
@@ -44,6 +47,10 @@ __all__ = [
 
 _WHY: Final = "restore in place"
 _STEPS: Final = SurvivorSteps(Reason.RESTORING, _WHY, forces_lost_pods=False)
+_EMPTY: Final = "emptyVolumes"
+"""In the progress of an automatic restore: the uids of the claims that were found empty."""
+_MISPLACED: Final = "misplacedVolume"
+"""And the uid of the first claim, if no node can mount both it and the backups."""
 
 
 def has_leftover_copy(observed: Observed) -> bool:
@@ -96,7 +103,8 @@ def _enter_phase(
 ) -> Decision:
     """Enter ``phase`` by recording it on the first volume claim."""
     claim = context.observed.claim(0)
-    assert claim is not None
+    if claim is None:
+        return _STEPS.scale(context, 1) or wait(f"waiting for a new volume: {context.observed.obstacle(0)}")
     progress = replace(progress, phase=phase, since_s=int(context.now_s), result=result or progress.result)
     annotations = {ANNOTATION_RESTORE: progress.encode(), **(extra_annotations or {})}
     action = PatchClaim(name=claim.name, uid=claim.uid, labels={}, annotations=annotations)
@@ -125,12 +133,19 @@ def _failure(context: Context, progress: Progress) -> Mapping[str, Any] | None:
 def _abort_reason(context: Context) -> str:
     """Why the restore can't finish, or "".
 
-    A pod on a lost node neither serves nor stops. Aborting lets the other members serve again.
+    A pod that can't stop, or is always evicted, would hold it up for ever.
+    Aborting lets the other members serve again.
     """
     if any(claim.is_terminating for claim in context.observed.claims):
         return "a PVC was deleted"
-    lost = [pod.name for pod in context.observed.pods if pod.is_node_lost]
-    return f"the node of {lost[0]} is unreachable" if lost else ""
+    for pod in context.observed.pods:
+        if pod.is_node_lost:
+            return f"the node of {pod.name} is unreachable"
+        if pod.cannot_stop:
+            return f"{pod.name}: {pod.why_it_stays}"
+        if pod.restore.step == Phase.PREPARING and pod.is_stuck and pod.cause is Reason.CONTAINER_FAILED:
+            return f"{pod.name}: {pod.message}"
+    return ""
 
 
 def _timeout_message(context: Context, progress: Progress) -> str:
@@ -148,7 +163,9 @@ def _timeout_message(context: Context, progress: Progress) -> str:
         return ""
     ordinals = range(observed.workload.replicas if observed.workload else 0)[: names.MAX_MEMBERS]
     causes = (f"{context.pod_name(n)}: {cause}" for n in ordinals if (cause := observed.obstacle(n)))
-    return ". ".join([f"the phase {progress.phase} has timed out", *causes])
+    ready = observed.status.condition(ConditionType.READY)
+    refused = [ready.message] if ready and ready.reason == Reason.REFUSED else []
+    return ". ".join([f"the phase {progress.phase} has timed out", *([*causes] or refused)])
 
 
 def _run_pods(context: Context, count: int, step: Phase | None = None) -> Decision | None:
@@ -177,23 +194,67 @@ def _gather(context: Context, progress: Progress) -> Decision:
 
 
 def _stop(context: Context, progress: Progress) -> Decision:
-    readers = wait("waiting for the readers to stop") if context.observed.readers.running else None
-    return _run_pods(context, 0) or readers or _enter_phase(context, progress, Phase.PREPARING)
+    observed = context.observed
+    readers = wait("waiting for the readers to stop") if observed.readers.running else None
+    if progress.request:
+        return _run_pods(context, 0) or readers or _enter_phase(context, progress, Phase.PREPARING)
+    if any(pod.restore.step != Phase.STOPPING for pod in observed.pods) and (
+        stopping := _run_pods(context, 0)
+    ):
+        return stopping
+    count = max((claim.ordinal + 1 for claim in observed.claims), default=1)
+    return (
+        _run_agents(context, count, Phase.STOPPING, "checking the volume of")
+        or readers
+        or _enter_phase(context, progress, Phase.PREPARING, {_EMPTY: [one.uid for one in observed.claims]})
+    )
 
 
 def _prepare(context: Context, progress: Progress) -> Decision:
     observed = context.observed
-    if progress.request and any(pod.restore.step != Phase.PREPARING for pod in observed.pods):
+    if not progress.request:
+        if any(
+            claim.ordinal and claim.uid not in progress.result.get(_EMPTY, ()) for claim in observed.claims
+        ):
+            return _enter_phase(context, progress, Phase.STOPPING)
+        if decision := _move_to_backups(context, progress):
+            return decision
+    elif any(pod.restore.step != Phase.PREPARING for pod in observed.pods):
         return _enter_phase(context, progress, Phase.FAILED, {"error": "somebody has started a member"})
-    count = 1 if progress.request else observed.claims[-1].ordinal + 1
-    if decision := _run_pods(context, count, Phase.PREPARING):
+    return _run_agents(context, 1, Phase.PREPARING, "preparing the restore on") or _enter_phase(
+        context, progress, Phase.SWAPPING, observed.pods[0].restore.result
+    )
+
+
+def _run_agents(context: Context, count: int, step: Phase, task: str) -> Decision | None:
+    """None once the agents of the first ``count`` pods have succeeded, and no other pod is left."""
+    if decision := _run_pods(context, count, step):
         return decision
     for ordinal in range(count):
-        pod = observed.pod(ordinal)
+        pod = context.observed.pod(ordinal)
         if pod is None or pod.restore.is_running or not pod.restore.result or "error" in pod.restore.result:
-            state = observed.obstacle(ordinal) or "starting"
-            return wait(f"preparing the restore on {context.pod_name(ordinal)}: {state}")
-    return _enter_phase(context, progress, Phase.SWAPPING, observed.pods[0].restore.result)
+            return wait(
+                f"{task} {context.pod_name(ordinal)}: {context.observed.obstacle(ordinal) or 'starting'}"
+            )
+    return None
+
+
+def _move_to_backups(context: Context, progress: Progress) -> Decision | None:
+    """Replace the first volume, which is empty, if it ties its pod to another zone or node than the backups.
+
+    The next volume is made for a pod that mounts both.
+    """
+    pod, claim, workload = context.observed.pod(0), context.observed.claim(0), context.observed.workload
+    if claim is None or workload is None or claim.uid not in progress.result.get(_EMPTY, ()):
+        return None
+    if claim.uid == progress.result.get(_MISPLACED) and workload.restore == progress:
+        why = "it is empty, and no node can mount it together with the backups"
+        return _run_pods(context, 0) or delete_volume(context, claim, why, Reason.RESTORING)
+    if pod is None or not (pod.is_pinned and pod.has_backup_volume):
+        return None
+    if pod.lacks_room and context.now_s - pod.created_s < NODE_WAIT_S:
+        return None
+    return _enter_phase(context, progress, Phase.PREPARING, {**progress.result, _MISPLACED: claim.uid})
 
 
 def _swap(context: Context, progress: Progress) -> Decision:
@@ -230,7 +291,7 @@ def delete_leftover_pods(context: Context) -> Decision | None:
     A failed restore leaves such pods behind, and `kubectl rollout undo` can bring them back.
     """
     for pod in pods.restartable(context):
-        is_stuck = pod.restore.step == Phase.PREPARING or (
+        is_stuck = pod.restore.step in (Phase.STOPPING, Phase.PREPARING) or (
             pod.restore.step and pod.cause is Reason.INIT_FAILED
         )
         if is_stuck:

@@ -2,6 +2,7 @@
 
 import textwrap
 from collections.abc import Iterator, Mapping
+from math import inf
 from typing import NamedTuple
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision
@@ -24,7 +25,7 @@ from kvoperator.cluster.plan.steps.skips import skipped_commands
 from kvoperator.model.advice import Diagnosis, Remedy, advise
 from kvoperator.model.conditions import ConditionStatus, ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_REPLACE_MEMBER
-from kvoperator.model.observed import ChildKind, Observed
+from kvoperator.model.observed import NO_POD, ChildKind, Observed, ObservedPod
 from kvoperator.model.reasons import Severity
 from kvoperator.model.spec import RepairMode
 from kvoperator.model.status import Operation, OperationType
@@ -36,6 +37,8 @@ ConditionState = tuple[ConditionStatus | bool, Diagnosis]
 """The status of a condition, and why."""
 # Leaves room in a message for the advice that follows the causes.
 _MAX_CAUSES_LENGTH = 512
+_PLANNED_STOPS = (*HIBERNATION_REASONS, Reason.RESTORING, Reason.RESTORE_FAILED, Reason.WAKING)
+"""After these reasons, the members start again together."""
 
 
 class ClusterHealth(NamedTuple):
@@ -124,16 +127,16 @@ def _planned_stop(context: Context, decision: Decision, *, is_available: bool) -
 
 
 def _planned_start(context: Context, decision: Decision) -> Diagnosis | None:
-    """Explain an expected loss of the quorum: after hibernation, or while a sole member restarts."""
+    """Explain an expected loss of the quorum: after a planned stop, or while a sole member restarts."""
     observed = context.observed
     ordinals = list(observed.status.member_ids)
     starting = {ordinal for ordinal in ordinals if _is_starting(context, ordinal)}
     obstacle = next(filter(None, map(observed.obstacle, ordinals)), "")
-    if observed.status.reason(ConditionType.AVAILABLE) in (*HIBERNATION_REASONS, Reason.WAKING):
+    if observed.status.reason(ConditionType.AVAILABLE) in _PLANNED_STOPS:
         # The first member may have run for minutes when the second gets its node.
-        running = {pod.ordinal for pod in observed.pods if pod.is_running and not pod.is_node_lost}
+        running = {pod.ordinal for pod in observed.pods if pod.is_running and not pod.cannot_stop}
         may_form_quorum = len(starting | running.intersection(ordinals)) >= quorum_of(len(ordinals))
-        if context.unavailable_s < START_S or (starting and may_form_quorum):
+        if _waking_for_s(context) < START_S or (starting and may_form_quorum):
             return Diagnosis(Reason.WAKING, "the members are starting" + (obstacle and f": {obstacle}"))
     elif len(ordinals) == len(starting) == 1 and decision.reason.severity is not Severity.NEEDS_PERSON:
         if context.mode is Mode.RECOVERING:
@@ -192,7 +195,7 @@ def _available(context: Context, decision: Decision) -> ConditionState:
 def _availability_without_quorum(context: Context) -> ConditionState:
     observed, member_ids = context.observed, context.observed.status.member_ids
     running = sum(
-        pod.is_running and not pod.is_node_lost for pod in observed.pods if pod.ordinal in member_ids
+        pod.is_running and not pod.cannot_stop for pod in observed.pods if pod.ordinal in member_ids
     )
     count = f"{running} of {len(member_ids)} members run"
     needed = quorum_of(len(member_ids))
@@ -239,7 +242,7 @@ def _degraded(context: Context, decision: Decision, overdue_operation: Operation
         return True, decision.diagnosis
     overdue = overdue_operation and decision.diagnosis._replace(reason=Reason.DEADLINE_EXCEEDED)
     if (
-        diagnosis := _refused_writes(context.observed)
+        diagnosis := _refused_writes(context)
         or _lost_data(context)
         or overdue
         or (None if decision.reason is Reason.DETACHING else _failed_voters(context))
@@ -253,7 +256,8 @@ def _degraded(context: Context, decision: Decision, overdue_operation: Operation
     return False, Diagnosis(Reason.ALL_HEALTHY, "no voter has failed")
 
 
-def _refused_writes(observed: Observed) -> Diagnosis | None:
+def _refused_writes(context: Context) -> Diagnosis | None:
+    observed = context.observed
     if observed.is_switched:
         message = (
             "writes are refused, because a standby has taken over or is doing so. Reads get old data. "
@@ -261,12 +265,30 @@ def _refused_writes(observed: Observed) -> Diagnosis | None:
         )
         return Diagnosis(Reason.SWITCHED, message)
     if any(status.is_out_of_space for status in observed.statuses.values()):
+        return _out_of_space(context)
+    return None
+
+
+def _out_of_space(context: Context) -> Diagnosis:
+    observed = context.observed
+    quota_bytes = context.storage.quota_bytes or context.spec.config.quota_bytes or 0
+    full = sorted(n for n, status in observed.statuses.items() if status.has_raised_nospace)
+    pods = ", ".join(map(context.pod_name, full))
+    # Data that is far below the quota hasn't filled the disk, so deleting keys would free next to nothing.
+    if not full or any(observed.statuses[n].data_bytes > quota_bytes / 4 for n in full):
         message = (
-            "writes are refused: a member's quota or disk is used up. Delete keys and compact, or raise "
-            "config.quota and storage.size. Once there is room, writes are accepted again"
+            f"writes are refused: the quota or disk of {pods or 'a member'} is used up. Delete keys and "
+            "compact, or raise config.quota and storage.size. Once there is room, writes are accepted again"
         )
         return Diagnosis(Reason.OUT_OF_SPACE, message)
-    return None
+    problem = (
+        f"writes are refused: the disk of {pods} is full, although the data is far below the quota. Free "
+        "space on that disk, or raise storage.size"
+    )
+    if len(full) * 2 >= len(context.view.voter_ids):
+        return Diagnosis(Reason.OUT_OF_SPACE, problem)
+    remedy = by_request(observed, "Or, to give it a new volume", ANNOTATION_REPLACE_MEMBER, full[0])
+    return advise(Reason.OUT_OF_SPACE, problem, remedy)
 
 
 def _skipped_commands(context: Context) -> Diagnosis | None:
@@ -296,7 +318,7 @@ def _failed_voters(context: Context) -> Diagnosis | None:
     for ordinal, member in view.by_ordinal.items():
         if member.is_learner or member.id in view.healthy_ids or _is_starting(context, ordinal):
             continue
-        why = observed.obstacle(ordinal)
+        why = observed.obstacle(ordinal) or ("" if observed.pod(ordinal) else NO_POD)
         why = why or ("its DNS name doesn't resolve" if ordinal in observed.unresolved else "")
         why = with_restart_cause(context, ordinal, why)
         ailment = ailment_of(context, ordinal)
@@ -316,14 +338,45 @@ def _voter_remedies(context: Context, ordinal: int) -> list[Remedy]:
     has_answered = ordinal in observed.ailments
     if ailment and has_answered and not ailment.is_catching_up and pod and not must_keep_pod(context, pod):
         remedies.append(by_deleting(observed, "To give it a new pod and network now", f"pod {pod.name}"))
-    if pod is not None and (pod.is_node_lost or pod.is_pinned):
+    if pod is None:
+        return remedies
+    purpose = ""
+    if pod.is_node_lost or pod.is_pinned:
         purpose = "If its node is gone for good, replace the member"
-        remedies.append(by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, ordinal))
-    return remedies
+    elif pod.cannot_stop or (ailment and ailment.is_disk_stalled) or _cannot_mount(pod):
+        purpose = "Check its storage. If that doesn't recover, replace the member"
+    elif _crashes_alone(context, pod):
+        again = "If its volume has failed or become read-only, mount it again"
+        remedies.append(by_deleting(observed, again, f"pod {pod.name}"))
+        purpose = "If the volume still fails, replace the member"
+    return (
+        [*remedies, by_request(observed, purpose, ANNOTATION_REPLACE_MEMBER, ordinal)]
+        if purpose
+        else remedies
+    )
+
+
+def _cannot_mount(pod: ObservedPod) -> bool:
+    return pod.is_stuck and pod.cause is Reason.MOUNT_FAILED
+
+
+def _crashes_alone(context: Context, pod: ObservedPod) -> bool:
+    """Whether the member keeps exiting with settings that work for the others."""
+    has_twin = any(other.is_ready and other.spec_hash == pod.spec_hash for other in context.observed.pods)
+    return pod.is_stuck and pod.cause is Reason.CRASH_LOOP and has_twin and not must_keep_pod(context, pod)
 
 
 def _was_waking(context: Context) -> bool:
-    return context.observed.status.reason(ConditionType.DEGRADED) in (*HIBERNATION_REASONS, Reason.WAKING)
+    status = context.observed.status
+    # An invalid spec replaces the reason of Degraded, and keeps that of Available.
+    is_asleep = status.reason(ConditionType.AVAILABLE) in HIBERNATION_REASONS
+    return is_asleep or status.reason(ConditionType.DEGRADED) in _PLANNED_STOPS
+
+
+def _waking_for_s(context: Context) -> float:
+    """For how long the cluster has been unavailable, not counting a restore."""
+    restore = context.observed.last_restore
+    return min(context.unavailable_s, context.now_s - restore.since_s if restore else inf)
 
 
 def _is_starting(context: Context, ordinal: int) -> bool:
@@ -339,6 +392,8 @@ def _is_starting(context: Context, ordinal: int) -> bool:
     # While the cluster wakes, a pod that stops or is missing for long was deleted by somebody else.
     # `unavailable_s` is 0 while the cluster is available.
     is_woken = _was_waking(context) and (
-        0 < context.unavailable_s < START_S if pod is None else not pod.is_terminating
+        context.unavailable_s > 0 and _waking_for_s(context) < START_S
+        if pod is None
+        else not pod.is_terminating
     )
     return (is_restarted or is_woken) and context.is_on_its_way(ordinal)

@@ -82,9 +82,7 @@ def ready_condition(context: Context, health: ClusterHealth, features: Iterable[
     is_red = health.conditions[ConditionType.DEGRADED][0] is True or _is_problem(health.symptom.reason)
     calm_reason = None if is_red else health.symptom.reason
     diagnosis = _with_cause(health.symptom, causes + _pod_and_lane_causes(context, unmet, calm_reason))
-    return False, diagnosis._replace(
-        reason=_reported_reason(context, health, health.symptom.reason, diagnosis.reason)
-    )
+    return False, diagnosis._replace(reason=_reported_reason(health, health.symptom.reason, diagnosis.reason))
 
 
 def _closures(context: Context, features: Sequence[Condition]) -> Iterator[Diagnosis]:
@@ -103,21 +101,16 @@ def _closures(context: Context, features: Sequence[Condition]) -> Iterator[Diagn
         yield Diagnosis(reason, f"{archive.message}: {backup.message}", backup.remedies)
 
 
-def _reported_reason(context: Context, health: ClusterHealth, symptom: str, cause: str) -> str:
+def _reported_reason(health: ClusterHealth, symptom: str, cause: str) -> str:
     """Choose Ready's reason, which is normally the cause.
 
     Some causes, such as Unschedulable, have the severity "in progress". Unless Degraded is True, reporting
     such a cause would make a stuck cluster look merely busy. In that case, report the symptom if its severity
-    marks a problem, or DeadlineExceeded if a pod has been pending for too long.
+    marks a problem.
     """
     if health.conditions[ConditionType.DEGRADED][0] is True or _is_problem(cause):
         return cause
-    if _is_problem(symptom):
-        return symptom
-    is_overdue = any(
-        pod.is_stuck and pod.phase == "Pending" and not pod.has_failed for pod in context.observed.pods
-    )
-    return Reason.DEADLINE_EXCEEDED if is_overdue else cause
+    return symptom if _is_problem(symptom) else cause
 
 
 def _is_problem(reason: str) -> bool:

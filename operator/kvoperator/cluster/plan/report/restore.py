@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kvoperator.cluster.plan.decision import Context, Decision
 from kvoperator.cluster.plan.modes.restore_request import new_request, refusal
-from kvoperator.cluster.plan.remedies import by_deleting, by_renewing_identity
+from kvoperator.cluster.plan.remedies import by_deleting, by_recreating, by_renewing_identity
 from kvoperator.cluster.plan.wanted_workload import restore_source
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.advice import Diagnosis, Outcome, advise
@@ -37,8 +37,7 @@ _RESULT_FIELDS: Final = (
 def restore_diagnosis(context: Context, decision: Decision) -> Diagnosis:
     observed, progress = context.observed, context.observed.active_restore
     if progress is None or progress.phase is not Phase.SWAPPING or not _is_stuck(context, progress):
-        failed = next((pod for pod in observed.pods if pod.restore.step and pod.has_failed), None)
-        return failed_restore(context, failed, decision.message) if failed else decision.diagnosis
+        return _diagnose_preparation(context, decision)
     # Member 0 is stuck in the Swapping phase. It may already have accepted writes on the restored data, or
     # may still be running, so the operator can't safely roll back. Suggest a command, and let the user
     # decide.
@@ -56,6 +55,18 @@ def restore_diagnosis(context: Context, decision: Decision) -> Diagnosis:
     purpose = f"If {name} can't come back, and runs nowhere, {way_out}"
     remedy = by_deleting(observed, purpose, f"pvc/{claim} pod/{name} --force", outcome)
     return Diagnosis(Reason.RESTORE_FAILED, f"{decision.message}. {remedy}", (*decision.remedies, remedy))
+
+
+def _diagnose_preparation(context: Context, decision: Decision) -> Diagnosis:
+    observed = context.observed
+    stuck = [pod for pod in observed.pods if pod.restore.step and pod.is_stuck and not pod.is_terminating]
+    if failed := next((pod for pod in stuck if pod.is_failing), None):
+        return failed_restore(context, failed, decision.message)
+    if any(pod.is_pinned and pod.restore.step == Phase.STOPPING for pod in stuck):
+        purpose = "If its node is gone for good, and the volumes have no data that you need"
+        remedy = by_recreating(observed, purpose, Outcome.RESTORES_BACKUP)
+        return advise(Reason.RESTORE_FAILED, decision.message, remedy)
+    return decision.diagnosis
 
 
 def failed_restore(context: Context, pod: ObservedPod, problem: str) -> Diagnosis:
@@ -99,6 +110,8 @@ def _bootstrap_section(observed: Observed, previous: Mapping[str, Any]) -> Mappi
     first = observed.pod(0)
     if observed.status.cluster_id is not None or first is None or not (result := first.restore.result):
         return previous
+    if first.restore.is_running and first.cause is None:
+        return {}  # the result is that of an earlier attempt
     if "skipped" in result:
         return previous if previous.get("phase") == Phase.RESTORED or "request" in previous else {}
     return _section(Phase.FAILED if "error" in result else Phase.RESTORED, result, previous.get("request"))

@@ -8,6 +8,7 @@ from kvoperator.cluster.plan.facts.network import peer_port_problem, policies_re
 from kvoperator.cluster.plan.facts.quorum import quorum_of
 from kvoperator.cluster.plan.facts.view import Health
 from kvoperator.cluster.plan.modes.founding import last_known_members
+from kvoperator.cluster.plan.modes.hibernated import HIBERNATION_REASONS
 from kvoperator.cluster.plan.modes.recover_request import recovery_advice
 from kvoperator.cluster.plan.modes.serving.upgrade import upgrade_conditions
 from kvoperator.cluster.plan.modes.storage.report import storage_ready
@@ -17,8 +18,10 @@ from kvoperator.cluster.plan.report.health import ConditionState, health_of
 from kvoperator.cluster.plan.report.ready import ready_condition
 from kvoperator.cluster.plan.report.restarts import restarts_section, with_restart_cause
 from kvoperator.cluster.plan.report.restore import restore_section, why_empty
+from kvoperator.cluster.plan.report.stuck import with_stuck_pods
 from kvoperator.cluster.plan.report.units import unit_conditions
 from kvoperator.cluster.plan.steps.sickness import ailment_of
+from kvoperator.cluster.plan.steps.skips import has_new_target
 from kvoperator.model import names
 from kvoperator.model.advice import Advice, Diagnosis
 from kvoperator.model.conditions import (
@@ -33,6 +36,7 @@ from kvoperator.model.images import oldest_first, version_of
 from kvoperator.model.observed import Observed, hex_id
 from kvoperator.model.risk import UNKNOWN, unchecked
 from kvoperator.model.status import ClusterStatus, MemberSummary, Operation, to_timestamp
+from kvoperator.model.upgrade import Upgrade
 
 __all__ = ["report", "report_invalid"]
 
@@ -63,11 +67,14 @@ def report(
         *redundancy,
     )
     health = health_of(context, decision, operation, refusal)
-    core_conditions = {
-        **health.conditions,
-        ConditionType.READY: ready_condition(context, health, features),
-        ConditionType.SPEC_INVALID: (False, Diagnosis(Reason.VALID, "the spec is valid")),
-    }
+    core_conditions = with_stuck_pods(
+        context,
+        {
+            **health.conditions,
+            ConditionType.READY: ready_condition(context, health, features),
+            ConditionType.SPEC_INVALID: (False, Diagnosis(Reason.VALID, "the spec is valid")),
+        },
+    )
     conditions = (
         *(context.condition(kind, status, *why) for kind, (status, why) in core_conditions.items()),
         *upgrade_conditions(context, upgrade),
@@ -81,7 +88,7 @@ def report(
         ready_replicas=sum(pod.is_ready and not pod.is_terminating for pod in observed.pods),
         selector=names.selector_text(observed.name),
         conditions=merge_conditions(
-            observed.status.conditions, conditions, now_text=to_timestamp(context.now_s)
+            _continued(context, upgrade), conditions, now_text=to_timestamp(context.now_s)
         ),
         checked_s=context.now_s,
         survives=risk.survives(redundancy),
@@ -106,6 +113,16 @@ def report(
         operation=operation,
         operation_target=context.pod_name(operation.ordinal) if operation is not None else "",
     )
+
+
+def _continued(context: Context, upgrade: Upgrade | None) -> list[Condition]:
+    """The conditions that keep their times. That of Upgraded is when the present version was asked for."""
+    before = context.observed.status.conditions
+    return _without(before, ConditionType.UPGRADED) if has_new_target(context, upgrade) else list(before)
+
+
+def _without(conditions: Iterable[Condition], *types: str) -> list[Condition]:
+    return [one for one in conditions if one.type not in types]
 
 
 def _advice(
@@ -145,14 +162,16 @@ def report_invalid(observed: Observed, reason: Reason, message: str, now_s: floa
         _degraded_by_spec(observed, reason, message),
     ]
     ready = sum(pod.is_ready and not pod.is_terminating for pod in observed.pods)
-    if status.member_ids and ready < quorum_of(len(status.member_ids)):
+    is_asleep = status.reason(ConditionType.AVAILABLE) in HIBERNATION_REASONS
+    if status.member_ids and not is_asleep and ready < quorum_of(len(status.member_ids)):
         problem = f"too few pods are ready, and the operator starts none: {message}"
         invalid.append(because_of_spec(ConditionType.AVAILABLE, False, problem))
     elif status.reason(ConditionType.AVAILABLE) == reason:
         problem = f"the members are not checked: {message}"
         invalid.append(because_of_spec(ConditionType.AVAILABLE, ConditionStatus.UNKNOWN, problem))
     before = unchecked(status.conditions, "the spec is invalid" if reason is Reason.SPEC_INVALID else message)
-    kept = [old for old in before if old.type not in {new.type for new in invalid}]
+    # Hibernated and Paused would tell Flux and Argo CD that the cluster is as this spec asks.
+    kept = _without(before, ConditionType.HIBERNATED, ConditionType.PAUSED, *(new.type for new in invalid))
     operation = status.operation
     return ClusterStatus(
         observed_generation=generation,

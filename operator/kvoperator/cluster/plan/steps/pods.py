@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
 from kvoperator.cluster.plan.facts.faults import holds_deleted_volume
-from kvoperator.cluster.plan.remedies import by_deleting
+from kvoperator.cluster.plan.remedies import by_forcing
 from kvoperator.cluster.plan.steps.skips import why_upgrade_stops
 from kvoperator.manifests.metadata import drift
 from kvoperator.model.actions import DeletePod
@@ -26,12 +26,11 @@ def delete_ended_pods(context: Context) -> Decision | None:
 def delete_stuck_outdated_pods(context: Context) -> Decision | None:
     """Delete pods that can't start with an outdated spec: the new spec may fix them.
 
-    Such a pod runs no member, so no quorum depends on it. A pod that Kubernetes doesn't complain about is
+    Such a pod serves nobody, so no quorum depends on it. A pod that Kubernetes doesn't complain about is
     left to start, and restarts in its turn.
     """
     for pod in restartable(context):
-        # A backup tool's init container may be filling the volume.
-        if pod.is_running or not (pod.cause or (pod.is_stuck and not pod.is_initializing)):
+        if not _cannot_start(context, pod):
             continue
         if _has_corrected_restore(context, pod):
             why = "its restore is stuck, and the spec has changed"
@@ -40,6 +39,16 @@ def delete_stuck_outdated_pods(context: Context) -> Decision | None:
             why = f"its spec is outdated, and its member doesn't run ({pod.cause or pod.waiting_reason})"
             return act(DeletePod(name=pod.name, uid=pod.uid, why=why), f"replacing pod {pod.name}")
     return None
+
+
+def _cannot_start(context: Context, pod: ObservedPod) -> bool:
+    if pod.is_running:
+        # It keeps being evicted, or lacks a sidecar. With a quorum, the rollout restarts it.
+        return (
+            pod.is_stuck and context.view.membership is None and pod.ordinal not in context.observed.statuses
+        )
+    # A backup tool's init container may be filling the volume.
+    return bool(pod.cause or ((pod.message or pod.is_stuck) and not pod.is_initializing))
 
 
 def _has_corrected_restore(context: Context, pod: ObservedPod) -> bool:
@@ -69,10 +78,7 @@ def restartable(context: Context) -> list[ObservedPod]:
 
 
 def wait_for_pods(context: Context, pods: Sequence[ObservedPod], reason: Reason) -> Decision:
-    """Wait until the pods have stopped. Only a person can confirm that for a pod on a lost node."""
-    remaining = (pod.name + (" (its node is unreachable)" if pod.is_node_lost else "") for pod in pods)
+    """Wait until the pods have stopped. Only a person can confirm that for a pod that can't stop."""
+    remaining = (pod.name + (pod.why_it_stays and f" ({pod.why_it_stays})") for pod in pods)
     message = f"waiting for pods to stop: {', '.join(remaining)}"
-    if lost := " ".join(pod.name for pod in pods if pod.is_node_lost):
-        remedy = by_deleting(context.observed, "If the node is switched off", f"pod {lost} --force")
-        return wait(message, remedy, reason=reason)
-    return wait(message, reason=reason)
+    return wait(message, *by_forcing(context.observed, pods), reason=reason)

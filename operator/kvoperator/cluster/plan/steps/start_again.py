@@ -31,7 +31,7 @@ class SurvivorSteps:
     reason: Reason
     why: str
     forces_lost_pods: bool
-    """Whether to force-delete pods on unreachable nodes.
+    """Whether to force-delete pods that can't stop.
 
     Their containers may still be running, so set this only if the user has agreed to abandon those members.
     """
@@ -51,7 +51,7 @@ class SurvivorSteps:
     def stop(self, context: Context, pods: Sequence[ObservedPod]) -> Decision | None:
         workload = context.observed.workload
         for pod in pods:
-            is_forced = pod.is_node_lost and self.forces_lost_pods
+            is_forced = pod.cannot_stop and self.forces_lost_pods
             is_scaled_away = workload is not None and pod.ordinal >= workload.replicas and not pod.is_orphan
             if is_forced or not (pod.is_terminating or is_scaled_away):
                 deletion = DeletePod(name=pod.name, uid=pod.uid, why=self.why, is_forced=is_forced)

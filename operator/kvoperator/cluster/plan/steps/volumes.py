@@ -63,12 +63,12 @@ def discard_volume(context: Context, ordinal: int, operation: Operation) -> Deci
         return None
     pod = context.observed.pod(ordinal)
     decision = delete_volume(context, claim, why_unused(context, claim), Reason.REPAIRING)
-    if claim.is_terminating and pod is not None and (not pod.is_terminating or pod.is_node_lost):
+    if claim.is_terminating and pod is not None and (not pod.is_terminating or pod.cannot_stop):
         action = DeletePod(
             name=pod.name,
             uid=pod.uid,
             why="its volume is discarded",
-            is_forced=pod.is_node_lost,
+            is_forced=pod.cannot_stop,
             has_clients=False,
         )
         decision = act(action, f"discarding the volume of {pod.name}", reason=Reason.REPAIRING)

@@ -115,7 +115,7 @@ def _is_tied_to_bad_node(context: Context, ordinal: int) -> bool:
     # A claim that is still unprovisioned (Content.NOTHING) ties the pod to no node.
     pod, claim = context.observed.pod(ordinal), context.observed.claim(ordinal)
     has_volume = claim is None or context.volume(claim).content is not Content.NOTHING
-    return pod is not None and (pod.is_node_lost or (pod.waiting_reason == "Unschedulable" and has_volume))
+    return pod is not None and (pod.cannot_stop or (pod.waiting_reason == "Unschedulable" and has_volume))
 
 
 def _discard_volume_if_unusable(context: Context, operation: Operation) -> Operation:

@@ -137,9 +137,9 @@ def stop_leftover_pods(context: Context) -> Decision | None:
         if pod.ordinal >= workload.replicas:
             operation = continue_operation(context, OperationType.SCALE_IN, pod.ordinal, Step.STOP_POD)
             # Delete the pod directly: a StatefulSet doesn't scale down while it fails to create another pod.
-            if pod.is_node_lost or not pod.is_terminating:
-                why = "its node is lost" if pod.is_node_lost else "no member runs in it"
-                deletion = DeletePod(name=pod.name, uid=pod.uid, why=why, is_forced=pod.is_node_lost)
+            if pod.cannot_stop or not pod.is_terminating:
+                why = pod.why_it_stays or "no member runs in it"
+                deletion = DeletePod(name=pod.name, uid=pod.uid, why=why, is_forced=pod.cannot_stop)
                 return act(
                     deletion, f"deleting pod {pod.name}", reason=Reason.SCALING_IN, operation=operation
                 )

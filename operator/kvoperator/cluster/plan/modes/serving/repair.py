@@ -63,18 +63,22 @@ def _member_fault(context: Context, ordinal: int, member: MemberView) -> Fault |
     # A voter that hasn't started is different: it was added by hand and can't use the previous member's
     # volume, so it must be replaced.
     fault = fault_of(pod) if member.has_started or not member.is_learner else None
-    if fault is not None:
-        return fault
+    return fault or _lost_for_too_long(context, ordinal)
+
+
+def _lost_for_too_long(context: Context, ordinal: int) -> Fault | None:
+    pod = context.observed.pod(ordinal)
     timeout_s = context.spec.lost_node_timeout_s
     if (
         timeout_s is not None
         and pod is not None
-        and (pod.is_node_lost or pod.is_last_node_deleted)
+        and (pod.cannot_stop or pod.is_last_node_deleted)
         and pod.unready_since_s is not None
         and context.now_s - pod.unready_since_s >= timeout_s
         and ordinal not in context.observed.statuses
     ):
-        return Fault(ordinal=ordinal, why=f"its node has been lost for more than {timeout_s:.0f} s")
+        lost = "its node" if pod.is_node_lost or pod.is_last_node_deleted else "its pod"
+        return Fault(ordinal=ordinal, why=f"{lost} has been lost for more than {timeout_s:.0f} s")
     return None
 
 

@@ -9,6 +9,7 @@ from kvoperator.cluster.plan.facts.view import Health
 from kvoperator.cluster.plan.modes.serving.repair import move_leader_off
 from kvoperator.model.actions import DeletePod
 from kvoperator.model.conditions import Reason
+from kvoperator.model.observed import ObservedPod
 from kvoperator.model.status import OperationType, Step
 
 __all__ = ["hold_restarts", "not_serving", "roll_out"]
@@ -30,11 +31,7 @@ def roll_out(context: Context) -> Decision | None:
         return _wait_for_restarted(context)
     leader = view.ordinal(view.leader_id)
 
-    def order(ordinal: int) -> tuple[bool, bool, int]:
-        is_healthy = view.health(view.by_ordinal[ordinal]) is Health.HEALTHY
-        return (is_healthy, ordinal == leader, -ordinal)
-
-    pod = min(outdated, key=lambda pod: order(pod.ordinal))
+    pod = min(outdated, key=lambda pod: (_works(context, pod), pod.ordinal == leader, -pod.ordinal))
     ordinal = pod.ordinal
     member = view.by_ordinal[ordinal]
     operation = continue_operation(
@@ -42,7 +39,7 @@ def roll_out(context: Context) -> Decision | None:
     )
     if len(view.voter_ids) > 1:
         unavailable_member = not_serving(context, besides=(ordinal,))
-        if unavailable_member is not None and view.health(member) is Health.HEALTHY:
+        if unavailable_member is not None and _works(context, pod):
             # The operation keeps naming the last restarted pod, so that only its absence counts as planned.
             if context.operation is not None and context.operation.type is OperationType.ROLLOUT:
                 operation = context.operation
@@ -65,6 +62,12 @@ def roll_out(context: Context) -> Decision | None:
         why = "it still has access to the backups"
     action = DeletePod(name=pod.name, uid=pod.uid, why=why)
     return act(action, f"restarting {pod.name}", reason=Reason.ROLLING_OUT, operation=operation)
+
+
+def _works(context: Context, pod: ObservedPod) -> bool:
+    """A broken sidecar keeps a healthy member from its clients, and the new spec may mend it."""
+    is_healthy = context.view.health(context.view.by_ordinal[pod.ordinal]) is Health.HEALTHY
+    return is_healthy and (pod.is_ready or not (pod.cause or pod.is_stuck))
 
 
 def not_serving(context: Context, *, besides: Collection[int]) -> str | None:

@@ -52,8 +52,10 @@ def _treatments(context: Context, pod: ObservedPod, ailment: Ailment) -> list[Ac
 
 def must_keep_pod(context: Context, pod: ObservedPod) -> bool:
     """Whether deleting the sick pod could do harm, even if a person does it."""
+    ailment = context.observed.ailments.get(pod.ordinal)
     return (
         is_on_trial(context, pod)
+        or (ailment is not None and ailment.is_disk_stalled)  # it couldn't stop, and would report no more
         or pod.node in context.observed.cordoned  # its volume may allow no other node
         or holds_deleted_volume(context.observed, context.view, pod)
     )

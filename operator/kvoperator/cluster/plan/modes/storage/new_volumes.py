@@ -230,7 +230,7 @@ def replace_outdated(context: Context) -> Decision | None:
     may_be_down = (
         storage.method is not Method.IN_PLACE
         or (pod and not pod.node and is_changing_nodes(context.observed))
-        or (pod and pod.has_failed and pod.last_exit)
+        or (pod and pod.is_stuck and pod.is_failing and pod.last_exit)
     )
     if unavailable_member := not_serving(context, besides=(ordinal,) if may_be_down else ()):
         message = f"waiting for {unavailable_member} before {context.pod_name(ordinal)} gets a new volume"
