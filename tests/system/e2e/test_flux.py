@@ -89,8 +89,10 @@ def fleet(release: Release, faults, tmp_path_factory: pytest.TempPathFactory) ->
         pytest.skip("Flux is not built: tests/tools/kube/kube build flux")
     folder = tmp_path_factory.mktemp("flux")
     shutil.copytree(ROOT / "charts", folder / "kvcluster/charts")
+    (patch,) = from_guide(3)[0]["patches"]
+    flags = [step["value"] for step in yaml.safe_load(patch["patch"])]
     release.remove()
-    with serving_git(folder) as url, running_flux(folder):
+    with serving_git(folder) as url, running_flux(folder, flags):
         project, fleet = (Repository(folder / name, f"{url}/{name}") for name in ("kvcluster", "fleet"))
         project.commit({})
         source, operator = from_guide(0)
@@ -147,6 +149,26 @@ def wait_for_refusal(since_s: float) -> None:
     eventually("a request is refused", lambda: events(PLAIN, "RequestRefused", since_s), STEP_S)
 
 
+def assert_revert_arrives(fleet: Fleet, cluster: Cluster, spec: JsonObject, timeline) -> None:
+    """Commit an edit that no pod can start with, and revert it while Flux waits for it."""
+
+    def has_edit() -> bool:
+        return "no-such-node" in str(cluster.resource()["spec"])
+
+    spec["podTemplate"] = {"spec": {"nodeSelector": {"pool": "no-such-node"}}}
+    fleet.push()
+    eventually(
+        "the edit is stuck",
+        lambda: has_edit() and "not scheduled" in cluster.condition("Ready")["message"],
+        STEP_S,
+    )
+    del spec["podTemplate"]
+    with timeline.step(f"Flux reverts an edit of {cluster.name}"):
+        fleet.repository.commit(fleet.files)
+        eventually("the revert has arrived", lambda: not has_edit(), 60)
+    cluster.wait_settled(3, STEP_S)
+
+
 # -- a cluster as a Kustomization --------------------------------------------------
 
 
@@ -158,7 +180,6 @@ def prod_writer(fleet: Fleet, environment) -> Writer:
     kustomization["spec"] |= {
         "interval": "5s",
         "retryInterval": "2s",
-        "timeout": "30s",
         "targetNamespace": namespace,
     }
     spec = {"replicas": 3, "antiAffinity": "Required", "storage": {"size": "1Gi"}, **OPEN}
@@ -190,9 +211,13 @@ def kv(tmp_path) -> Plugin:
     return plugin_in(PLAIN.kubernetes, tmp_path)
 
 
-def test_a_recovery_that_is_left_in_git_does_not_act_in_a_later_outage(fleet: Fleet, prod: Writer):
+def test_a_recovery_that_is_left_in_git_does_not_act_in_a_later_outage(
+    fleet: Fleet, prod: Writer, monkeypatch
+):
     before, first_node = volumes(PLAIN), node_of(PLAIN, 0)
     fleet.requests["kvcluster.dev/recover-from"] = "prod-0"
+    # Flux applies the request again only after its health check has ended.
+    monkeypatch.setitem(fleet.files["flux/prod.yaml"][0]["spec"], "timeout", "30s")
     since_s = time.time()
     fleet.push()
     wait_for_refusal(since_s)
@@ -230,6 +255,10 @@ def test_a_replacement_in_git_acts_once_even_in_a_new_kvcluster(fleet: Fleet, pr
     assert "continues with the data" in kv("adopt", "--yes")
     wait_for_refusal(time.time())
     assert volumes(PLAIN) == third
+
+
+def test_a_kustomization_reverts_a_bad_edit_within_a_minute(fleet: Fleet, prod: Writer, timeline):
+    assert_revert_arrives(fleet, PLAIN, fleet.files["stores/prod/store.yaml"][1]["spec"], timeline)
 
 
 def test_renaming_the_kustomization_deletes_nothing(fleet: Fleet, prod: Writer):
@@ -273,7 +302,7 @@ def installed(fleet: Fleet, environment) -> list[str]:
     """Install while no node takes pods. Return the uids that the KVCluster had before and afterwards."""
     namespace, release = from_guide(1)
     namespace["metadata"]["name"] = release["metadata"]["namespace"] = SHOP.namespace
-    release["spec"]["timeout"] = "10s"
+    timeout, release["spec"]["timeout"] = release["spec"]["timeout"], "10s"
     release["spec"]["install"]["strategy"]["retryInterval"] = "2s"
     release["spec"]["upgrade"]["strategy"]["retryInterval"] = "2s"
     values = release["spec"]["values"]
@@ -287,7 +316,7 @@ def installed(fleet: Fleet, environment) -> list[str]:
         fleet.push()
         eventually("the first install has timed out", has_failed, STEP_S)
         first = CHARTED.resource()["metadata"]["uid"]
-    fleet.release["timeout"] = f"{STEP_S}s"
+    fleet.release["timeout"] = timeout
     fleet.upgrade()
     start_application("orders", environment.node_image)
     assert kvctl("orders", "put", "/orders/first", "kept") == "OK"
@@ -331,6 +360,12 @@ def refusal_for(user: str, script: str) -> str:
 def test_an_install_before_the_nodes_are_there_keeps_its_cluster(installed: list[str]):
     assert installed[0] == installed[1]
     CHARTED.wait_settled(3, STEP_S)
+
+
+def test_a_release_reverts_a_bad_edit_within_a_minute(fleet: Fleet, shop: JsonObject, timeline):
+    fleet.release["upgrade"] = from_guide(1)[1]["spec"]["upgrade"]
+    assert_revert_arrives(fleet, CHARTED, shop["spec"], timeline)
+    ready(SHOP, "helmrelease", "store")
 
 
 def test_an_edit_that_frees_a_full_store_is_not_rolled_back(fleet: Fleet, shop: JsonObject):

@@ -38,6 +38,27 @@ class BackupUses:
         self._plugin = Plugin(self.folder, self.folder / "kubeconfig")
         self.cluster = Cluster(kubernetes=self.kubernetes, name="late")
 
+    def movable_volume(self) -> JsonObject:
+        """A backup target like a cloud's disk: any node can use it, but only one at a time."""
+        (folder := self.folder / "backups").mkdir()
+        folder.chmod(0o777)
+        name = f"backups-{self.kubernetes.namespace}"
+        shared = {"accessModes": ["ReadWriteOnce"], "storageClassName": ""}
+        any_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+        volume = {
+            **shared,
+            "capacity": {"storage": "1Gi"},
+            "local": {"path": str(folder)},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [any_node]}},
+        }
+        claim = {**shared, "volumeName": name, "resources": {"requests": {"storage": "1Gi"}}}
+        self.kubernetes.kubectl("delete", "pv", name, "--ignore-not-found")
+        self.kubernetes.apply(
+            {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": volume},
+            {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": claim},
+        )
+        return {"pvc": {"claimName": name}}
+
     def run_all(self, backup: JsonObject) -> None:
         with self.late_cluster(backup, replicas=3):
             self.restore_snapshot(backup["target"])
@@ -47,7 +68,9 @@ class BackupUses:
             self.restore_automatically()
 
     @contextmanager
-    def late_cluster(self, backup: JsonObject, *, replicas: int, late_s: int = _LATE_S) -> Iterator[None]:
+    def late_cluster(
+        self, backup: JsonObject, *, replicas: int, late_s: int = _LATE_S, **spec: object
+    ) -> Iterator[None]:
         try:
             with self.faults.late_pods(self.kubernetes.namespace, late_s):
                 # For some seconds after the CRDs were installed, the API server refuses owner references.
@@ -57,6 +80,7 @@ class BackupUses:
                         storage={"size": "1Gi", "retention": {"whenDeleted": "Delete"}},
                         backup={"continuous": True, "autoRestore": True, **backup},
                         upgrade={"snapshotTarget": backup["target"]},
+                        **spec,
                     )
                     self.cluster.annotate("backup-outlives-namespace", "true")
                     self.cluster.wait_settled(replicas, _WAIT_S)

@@ -21,6 +21,15 @@ class Faults:
         """Kill a pod's processes with SIGKILL. The kubelet restarts the containers in the same pod."""
         self._run("pod-kill", uid)
 
+    @contextmanager
+    def frozen_pod(self, uid: str) -> Iterator[None]:
+        """The pod answers nobody and can't be stopped, while its node stays Ready."""
+        self._run("pod-freeze", uid)
+        try:
+            yield
+        finally:
+            self._run("pod-thaw", uid)
+
     def throttle_pod(self, uid: str, rate: str) -> None:
         """Limit how fast a pod can send, for example to ``4mbit``."""
         self._run("pod-throttle", uid, rate)

@@ -74,7 +74,7 @@ def serving_git(root: Path) -> Iterator[str]:
 
 
 @contextmanager
-def running_flux(folder: Path) -> Iterator[None]:
+def running_flux(folder: Path, appliers_flags: Sequence[str]) -> Iterator[None]:
     """Install Flux's CRDs and run its controllers, with their logs in ``folder``."""
     programs = [Path(shutil.which(name) or name) for name in CONTROLLERS]
     crds = [f"--filename={program}-crds.yaml" for program in programs]
@@ -93,7 +93,7 @@ def running_flux(folder: Path) -> Iterator[None]:
         stack.callback(_remove_objects, crds)
         for program in programs:
             flags = ["--metrics-addr=0", f"--health-addr=127.0.0.1:{free_port()}", "--requeue-dependency=3s"]
-            flags += storage if program.name == "source-controller" else []
+            flags += storage if program.name == "source-controller" else appliers_flags
             log = stack.enter_context((folder / f"{program.name}.log").open("w"))
             process = subprocess.Popen([program, *flags], env=environment, stdout=log, stderr=log)
             stack.callback(process.wait)

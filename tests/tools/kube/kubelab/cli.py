@@ -30,6 +30,8 @@
     kube pod-delay NAMESPACE SECONDS
                              start the pods of a namespace this late, as on a cloud
     kube pod-kill UID        kill the processes of a pod's containers (SIGKILL); its kubelet restarts them
+    kube pod-freeze UID      suspend a pod's processes, so that its kubelet can't stop it
+    kube pod-thaw UID        let them go on
     kube pod-throttle UID RATE
                              limit how fast a pod can send, for example to 4mbit
     kube pod-cut UID PORT    drop a pod's packets from and to this port, for as long as the pod exists
@@ -262,6 +264,12 @@ def _parser() -> argparse.ArgumentParser:
     command.add_argument("namespace")
     command.add_argument("seconds", type=int)
     command.set_defaults(run=lambda given: nodes.delay_pods(given.namespace, given.seconds))
+
+    for name in ("pod-freeze", "pod-thaw"):
+        command = commands.add_parser(name)
+        command.add_argument("uid")
+        command.set_defaults(is_frozen=name == "pod-freeze")
+        command.set_defaults(run=lambda given: nodes.freeze_pod(given.uid, is_frozen=given.is_frozen))
 
     command = commands.add_parser("pod-kill")
     command.add_argument("uid")

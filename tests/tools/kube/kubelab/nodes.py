@@ -130,6 +130,16 @@ def kill_pod(uid: str) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
+def freeze_pod(uid: str, *, is_frozen: bool) -> None:
+    """Suspend a pod's processes and their shim, so that its kubelet can't stop it, as if its volume hung."""
+    pids = _processes_of(uid)
+    parents = {int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1]) for pid in pids}
+    shims = [pid for pid in parents if b"containerd-shim" in Path(f"/proc/{pid}/cmdline").read_bytes()]
+    for pid in (*pids, *shims):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGSTOP if is_frozen else signal.SIGCONT)
+
+
 def throttle_pod(uid: str, rate: str) -> None:
     """Limit how fast a pod can send. ``rate`` is in the notation of tc, such as ``4mbit``."""
     limit = f"tc qdisc replace dev eth0 root tbf rate {rate} burst 128kb latency 50ms"
@@ -187,19 +197,34 @@ def delay_pods(namespace: str, seconds: int) -> None:
 
 
 def _install_network_plugins(folder: Path) -> None:
-    """Debian's plugins, and one that waits for `delay_pods` and then passes their result on."""
+    """Debian's plugins, and one that waits for `delay_pods` and then passes their result on.
+
+    It also lets only one node at a time use a `local` volume, as a cloud does with a ReadWriteOnce disk.
+    """
+    volumes = "volumes/kubernetes.io~local-volume"
     folder.mkdir(exist_ok=True)
     for plugin in Path("/usr/lib/cni").iterdir():
         (folder / plugin.name).symlink_to(plugin)
     (folder / "delay").write_text(
         textwrap.dedent(f"""\
             #!{sys.executable} -IS
-            import json, os, pathlib, time
+            import fcntl, json, os, pathlib, sys, time
 
             if os.environ["CNI_COMMAND"] == "VERSION":
                 print('{{"cniVersion": "1.0.0", "supportedVersions": ["1.0.0"]}}')
             elif os.environ["CNI_COMMAND"] == "ADD":
                 pod = dict(pair.partition("=")[::2] for pair in os.environ["CNI_ARGS"].split(";"))
+                home = pathlib.Path("{folder.parent}")
+                for volume in home.glob(f"kubelet/pods/{{pod['K8S_POD_UID']}}/{volumes}/*"):
+                    with open(f"{layout.STATE}/attached-{{volume.name}}", "a+") as record:
+                        fcntl.flock(record, fcntl.LOCK_EX)
+                        record.seek(0)
+                        node = home.with_name(record.read() or home.name)
+                        if node != home and any(node.glob(f"kubelet/pods/*/{volumes}/{{volume.name}}")):
+                            print(json.dumps({{"code": 11, "msg": f"{{node.name}} uses {{volume.name}}"}}))
+                            sys.exit(1)
+                        record.truncate(0)
+                        record.write(home.name)
                 delay = pathlib.Path("{layout.POD_DELAYS}", pod["K8S_POD_NAMESPACE"])
                 time.sleep(int(delay.read_text() or 0) if delay.exists() else 0)
                 print(json.dumps(json.load(open(0))["prevResult"]))
