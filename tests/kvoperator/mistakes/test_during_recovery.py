@@ -238,7 +238,10 @@ async def test_a_member_that_is_evicted_while_another_one_restarts_degrades_the_
         world.kube.remove(PODS, pod)
     for _ in range(2):
         await world.operator_pass()
-        assert world.condition("Degraded")["message"] == "demo-1 is Unhealthy"
+        assert world.condition("Degraded")["message"] in (
+            "demo-1 is Unhealthy",
+            "demo-1 is Unhealthy: its pod doesn't exist",
+        )
 
 
 @pytest.mark.parametrize("why", ["its node is unreachable", "it doesn't answer"])

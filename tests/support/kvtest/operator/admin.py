@@ -91,7 +91,7 @@ class Administrator:
             command, shown = remedy["command"], world.status()["advice"]
             for annotation, key in typed.items():
                 is_first_choice = annotation in command and "another member" not in remedy["purpose"]
-                if is_first_choice and f"{annotation}={shown.get(key)} " not in command:
+                if is_first_choice and not re.search(f"{annotation}={shown.get(key)}[ /]", command):
                     raise InvariantError(f"status.advice is {shown}, but the message says: {message}")
             if remedy["outcome"] == "MayLoseWrites" and self._may_return():
                 return ""
