@@ -32,6 +32,29 @@ def test_a_silent_leader_is_replaced_early_but_its_leases_end_no_earlier(world, 
     assert 7 not in world.member(one).applier.lessor
 
 
+def let_packets_arrive(world, *followers):
+    for follower in followers:
+        world.network.listening[follower].received_packets = lambda _: round(1000 * world.now_s)
+
+
+@story
+def test_a_leader_whose_packets_arrive_is_not_silent(world, leader, *followers):
+    interrupt(world, leader, *followers)
+    let_packets_arrive(world, *followers)
+    world.advance(0.85)
+    assert {world.member(each).consensus.node.leader_id for each in followers} == {leader}
+
+
+@story
+def test_a_packet_ends_a_doubt(world, leader, one, _):
+    interrupt(world, leader, one)
+    world.advance(0.45)
+    assert world.member(one).consensus.node.doubts_leader
+    let_packets_arrive(world, one)
+    world.advance(0.11)
+    assert not world.member(one).consensus.node.doubts_leader
+
+
 def test_members_wait_for_a_long_election_timeout(monkeypatch):
     def script(world, leader, one, other):
         world.cut((leader, one), (leader, other))

@@ -174,6 +174,10 @@ class RawNode:
         """Report that the machine of ``member_id`` acknowledges nothing.  It matters if that member leads."""
         election.doubt_leader(self._state, member_id)
 
+    def report_heard(self) -> None:
+        """Take back ``report_silent``, because a packet of the leader has arrived."""
+        self._state.doubts_leader = False
+
     def await_commits(self, *, on: bool) -> None:
         """Set whether clients of this member, such as watches, wait for every commit.  Initially none do.
 
@@ -341,6 +345,10 @@ class RawNode:
     def is_leader_late(self) -> bool:
         """Whether it is time to find out if the leader's machine is silent."""
         return election.is_leader_late(self._state)
+
+    @property
+    def doubts_leader(self) -> bool:
+        return self._state.doubts_leader
 
     @property
     def grace_ticks(self) -> int:

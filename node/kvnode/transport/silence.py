@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-__all__ = ["acknowledges_nothing"]
+__all__ = ["acknowledges_nothing", "received_segments"]
 
 #: From ``tcp_info`` of Linux 4.6 and later: unacked, sacked, rtt, rttvar, segs_in, data_segs_out.
 _INFO: Final = struct.Struct("=24xII36xII64xI12xI")
@@ -28,6 +28,8 @@ _MIN_PINGS: Final = 3
 _MAX_PINGS: Final = 50
 #: Linux delays an acknowledgement for this long.
 _DELAYED_ACK_S: Final = 0.04
+#: A socket is not TCP or is closed, or the kernel is old.
+_UNCLEAR: Final = (OSError, ValueError, struct.error)
 
 
 class _Counts(NamedTuple):
@@ -52,9 +54,17 @@ async def acknowledges_nothing(sockets: Sequence[socket.socket | None], ping: Ca
             if pings >= _MIN_PINGS and before.unanswered + counts.sent - before.sent >= _SEGMENTS:
                 await asyncio.sleep(_DELAYED_ACK_S + before.round_trip_s)
                 return _read(sockets).received == before.received
-    except (OSError, ValueError, struct.error):  # not TCP, closed, or an old kernel
+    except _UNCLEAR:
         pass
     return False
+
+
+def received_segments(sockets: Sequence[socket.socket | None]) -> int:
+    """Return how many segments have arrived on the sockets, even out of order; 0 if that is unknown."""
+    try:
+        return _read(sockets).received
+    except _UNCLEAR:
+        return 0
 
 
 def _read(sockets: Sequence[socket.socket | None]) -> _Counts:

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 from kvnode.transport import silence
+from kvnode.transport.frames import FrameType, frame
 from kvnode.transport.silence import acknowledges_nothing
 from kvtest.waiting import until
 
@@ -73,3 +74,16 @@ async def test_a_connection_that_closes_during_the_probe_is_not_silent():
     async with server:
         _, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
         assert not await acknowledges_nothing([writer.get_extra_info("socket")], writer.transport.abort)
+
+
+@linux_only
+async def test_a_part_of_a_message_counts_on_a_connection_that_the_peer_has_dialled():
+    (one, url), (two, _) = await listen(Side(1)), await listen(Side(2))
+    two.set_peer(1, [url])
+    await until(lambda: two.connected(1))
+    before = one.received_packets(2)
+    two._links[1].send(frame(FrameType.MESSAGE, bytes(1000))[:500])
+    await until(lambda: one.received_packets(2) > before > 0)
+    assert one.received_packets(3) == 0
+    await one.close()
+    await two.close()
