@@ -17,6 +17,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, Literal
 
 if sys.platform != "win32":
     import fcntl
+    import termios
 if TYPE_CHECKING:
     import asyncio
 
@@ -36,6 +37,7 @@ __all__ = [
     "sync_data",
     "sync_directory",
     "tune_allocator",
+    "unacknowledged_bytes",
 ]
 
 #: macOS has another name for it.
@@ -170,6 +172,14 @@ def c_function(name: str, result: Any, *arguments: Any) -> Any:
     if function is not None:
         function.restype, function.argtypes = result, arguments
     return function
+
+
+def unacknowledged_bytes(sock: socket.socket) -> int:
+    """Return how many bytes the kernel still holds for the other side; 0 where it doesn't tell."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            return int.from_bytes(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    return 0
 
 
 def tune_allocator(parameter: Literal["TRIM_THRESHOLD", "MMAP_THRESHOLD", "ARENA_MAX"], value: int) -> None:

@@ -46,7 +46,7 @@ def test_a_leader_whose_packets_arrive_is_not_silent(world, leader, *followers):
 
 
 @story
-def test_a_packet_ends_a_doubt(world, leader, one, _):
+def test_a_packet_ends_a_doubt(world, leader, one, other):
     interrupt(world, leader, one)
     world.advance(0.45)
     assert world.member(one).consensus.node.doubts_leader

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from kvnode.transport.connection import PeerConnection
-from kvtest.waiting import DEADLINE_S
+from kvtest.waiting import DEADLINE_S, until
 
 IP_MINTTL = 21
 
@@ -41,6 +41,7 @@ async def test_lost_packets_are_repeated_at_constant_intervals() -> None:
     connection, other = await connected()
     with other:
         sock = connection.transport.get_extra_info("socket")
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"reno")  # BBR ignores the option
         _, first_pause_us = retransmissions(sock)
         # Linux drops all packets with a lower TTL, before TCP sees them.
         other.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
@@ -55,6 +56,31 @@ async def test_lost_packets_are_repeated_at_constant_intervals() -> None:
         other.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 0)
         connection.close()
         assert await asyncio.to_thread(received, other) == b"lost three times"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="an option of Linux")
+async def test_a_connection_keeps_the_congestion_control_of_its_machine() -> None:
+    connection, other = await connected()
+    with other:
+        own, machines = (
+            sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16)
+            for sock in (connection.transport.get_extra_info("socket"), other)
+        )
+        connection.abort()
+    assert own == machines
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems don't tell")
+async def test_bytes_in_the_kernel_are_not_delivered_yet() -> None:
+    connection, other = await connected()
+    with other:
+        while not connection.transport.get_write_buffer_size():
+            connection.write(bytes(10_000))
+        assert connection.undelivered_bytes() > connection.transport.get_write_buffer_size()
+        reading = asyncio.create_task(asyncio.to_thread(received, other))
+        await until(lambda: not connection.undelivered_bytes())
+        connection.close()
+        assert len(await reading) == connection.sent_bytes
 
 
 async def test_data_for_a_full_socket_is_sent_later() -> None:

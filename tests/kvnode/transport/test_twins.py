@@ -13,6 +13,8 @@ from kvnode.transport.connection import PeerConnection
 from kvnode.transport.handshake import Hello, Purpose, RefusedError
 from kvnode.transport.link import connect_to_peer
 from kvnode.transport.peers import Peers
+from kvtest.members.peer_relay import PeerRelay
+from kvtest.ports import free_port
 from kvtest.waiting import until
 
 CLUSTER = 77
@@ -94,6 +96,20 @@ async def test_a_twin_with_the_same_flags_is_refused(network: Network, purpose: 
     two = await network.start_two(is_listed=True)
     with pytest.raises(RefusedError, match="another process already runs"):
         await network.call(two.url, 123, purpose)
+
+
+async def test_a_twin_is_dropped_although_its_member_is_too_far_for_the_first_check(
+    network: Network, monkeypatch
+) -> None:
+    monkeypatch.setattr(twins, "ASK_TIMEOUT_S", 0.01)
+    two = await network.start_two(is_listed=False)
+    async with PeerRelay(f"http://127.0.0.1:{free_port()}", two.url) as relay:
+        relay.delay_s = 0.02
+        network.one.peers.set_peer(2, [relay.url])
+        twin = await network.call(two.url, 123)
+        await until(lambda: twin.is_closed)
+        with pytest.raises(RefusedError, match="another process already runs"):
+            await network.call(two.url, 123)
 
 
 async def test_a_known_twin_stays_out_while_its_member_is_away(network: Network) -> None:

@@ -15,6 +15,7 @@ from math import ceil
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.levels import COMMAND_LEVELS, FEATURE_LEVEL, USUAL_LEVEL, LevelTooLowError, encode_level
 from kvnode.base.beat import align_to_tick
+from kvnode.base.patience import at_least_election_timeout
 from kvnode.config.node import NodeConfig
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
@@ -45,6 +46,7 @@ class LevelRaiser:
         self._consensus = consensus
         self._state = state
         self._transport = transport
+        self._ask_timeout_s = at_least_election_timeout(ASK_TIMEOUT_S, config.election_timeout_ms)
         self._delay_s = config.feature_level_delay_s
         self._max_level = FEATURE_LEVEL if config.max_feature_level < 0 else config.max_feature_level
         self._loop = asyncio.get_running_loop()
@@ -140,7 +142,7 @@ class LevelRaiser:
             return self._cap_text(self._consensus.node.member_id, self._max_level)
         for member_id in self._peer_ids():
             if self._transport.feature_level(member_id) is not None:
-                max_level = int(await self._transport.call(member_id, _METHOD, b"", ASK_TIMEOUT_S))
+                max_level = int(await self._transport.call(member_id, _METHOD, b"", self._ask_timeout_s))
                 if max_level < level:
                     return self._cap_text(member_id, max_level)
         return ""

@@ -15,6 +15,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from kvnode.base.patience import at_least_election_timeout
+from kvnode.config.node import NodeConfig
 from kvnode.server.auth.tokens import SimpleTokens
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
@@ -42,7 +44,10 @@ _OUTDATED_ANSWERS: Final = 3
 class TokenSharing:
     """One member's part.  With signed tokens, it does nothing."""
 
-    def __init__(self, consensus: Consensus, state: State, transport: PeerTransport, calls: Calls) -> None:
+    def __init__(
+        self, config: NodeConfig, consensus: Consensus, state: State, transport: PeerTransport, calls: Calls
+    ) -> None:
+        self._timeout_s = at_least_election_timeout(_TIMEOUT_S, config.election_timeout_ms)
         self._consensus = consensus
         self._member_id = consensus.node.member_id
         self._state = state
@@ -102,7 +107,7 @@ class TokenSharing:
                 # Lifetimes count from the request, or copying back and forth would lengthen them.
                 asked_s = asyncio.get_running_loop().time()
                 revision, page = json.loads(
-                    await self._transport.call(peer, _CALL, last.encode(), _TIMEOUT_S)
+                    await self._transport.call(peer, _CALL, last.encode(), self._timeout_s)
                 )
                 applier = self._state.applier
                 if revision < applier.auth.revision:  # It may still have tokens that were revoked.
