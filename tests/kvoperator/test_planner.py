@@ -245,7 +245,7 @@ def condition(planned: Plan, kind: str) -> tuple[str, str]:
 
 
 def test_a_settled_cluster_is_left_alone() -> None:
-    spec = make_spec()
+    spec = make_spec(tls={"managed": False}, auth={"managed": False})
     planned = decide(spec, settled(spec))
     assert planned.action is None
     assert planned.status.operation is None

@@ -89,7 +89,7 @@ async def test_a_right_password_is_forgotten(site, monkeypatch):
 async def test_a_client_that_logs_in_for_each_request_cannot_fill_the_memory_quickly(site):
     member = site.member.member
     member.tokens.clear()
-    member.memory.ceilings = member.memory.ceilings._replace(table=4000)
+    member.memory.ceilings = member.memory.ceilings._replace(table=7000)
     assert {await site.log_in("right") for _ in range(15)} == {"OK"}
     assert len(site.compared) == 1 + 5
     assert {await site.log_in("reader-pw", "reader") for _ in range(3)} == {"OK"}

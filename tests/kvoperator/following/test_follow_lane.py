@@ -351,7 +351,7 @@ async def test_root_has_the_password_of_the_source_until_the_promotion(chosen: s
 async def test_a_wrong_secret_is_named(
     follow: Manifest, name: str, content: dict[str, str], text: str
 ) -> None:
-    world = new_world(follow, auth={"managed": True})
+    world = new_world(follow, auth={"managed": True}, tls={"managed": True})
     set_secret(world, name, content)
     await run(world, 20)
     assert (shown(world), workload(world)) == (("FollowerFailed", "Stopped"), None)
