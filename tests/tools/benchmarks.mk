@@ -22,6 +22,10 @@ bench-rows: bench-tools ## run etcd's own benchmark on etcd and kvcluster, with 
 	$(BIN)/python tests/tools/bench/vs_etcd.py --rounds $(ROUNDS) --tls $(TLS) --rows '$(ROWS)' $(if $(RPC),--rpc $(RPC)) \
 	  $(if $(FORMER),--checkout $(FORMER))
 
+bench-breadth: bench-tools ## time every feature through gRPC, HTTP, kvctl and Python, beside etcd; ROWS=list, ROUNDS=3, SHAPE='--value-bytes 2000 --keys 20000', FORMER=checkout to measure instead
+	$(BIN)/python tests/tools/bench/breadth.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) --rows '$(ROWS)' $(SHAPE) \
+	  $(if $(FORMER),--checkout $(FORMER))
+
 bench-cores: bench-tools ## measure how many cores etcd needs to match our leader's main thread; ROWS=put, FORMER=checkout to measure too
 	$(BIN)/python tests/tools/bench/cores.py --rows '$(ROWS)' $(if $(FORMER),--checkout $(FORMER))
 
