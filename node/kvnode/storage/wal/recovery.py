@@ -80,7 +80,8 @@ def load_segment(
         flags, count, key_bytes, value_bytes, crc = header
         values_at = SIZES_BYTES * count + key_bytes
         end = at + EMPTY_RECORD_BYTES + values_at + value_bytes
-        if end > segment.size:
+        # The writer always leaves room for the record that closes the segment.
+        if end + (0 if flags & CONTINUED else EMPTY_RECORD_BYTES) > segment.size:
             _raise_corrupt(segment, at, "the record is larger than the segment")
         if flags & CONTINUED:
             if next_segment is None and not is_read_only:

@@ -22,6 +22,7 @@ from kvnode.storage.errors import (
 )
 from kvnode.storage.wal import engine as wal
 from kvnode.storage.wal.engine import WalEngine
+from kvnode.storage.wal.segments import EMPTY_RECORD_BYTES, SEGMENT_HEAD_BYTES, SIZES_BYTES
 from kvtest import full_disk
 from kvtest.effort import effort
 from kvtest.members.memory_engine import MemoryEngine
@@ -224,6 +225,22 @@ def test_a_batch_larger_than_a_segment_gets_one_of_its_own(tmp_path: Path) -> No
     write(engine, [(b"after", b"v")])
     engine.close()
     assert contents(tmp_path / "log") == {b"small": b"v", b"large": value, b"after": b"v"}
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("spare_bytes", [0, EMPTY_RECORD_BYTES - 1])
+def test_a_segment_without_room_for_its_closing_record_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, spare_bytes: int
+) -> None:
+    """Closing it would make the file longer than its head says, and the next start would fail."""
+    record_bytes = SEGMENT_BYTES - SEGMENT_HEAD_BYTES - spare_bytes
+    value = bytes(record_bytes - EMPTY_RECORD_BYTES - SIZES_BYTES - 1)
+    engine = new_wal(tmp_path / "log")
+    monkeypatch.setattr(WalEngine, "_next_segment", lambda self, _: self._segments[-1])
+    write(engine, [(b"k", value)])
+    engine.close()
+    with pytest.raises(StorageCorruptError, match="larger than the segment"):
+        contents(tmp_path / "log")
 
 
 def test_segments_are_smaller_on_a_small_disk(monkeypatch: pytest.MonkeyPatch) -> None:
