@@ -10,7 +10,7 @@ from pathlib import Path
 from release import sources
 from release.portable import check_libraries, install
 from release.settings import Release
-from release.tools import ROOT, ReleaseError, emptied, interpreter, python_tools, run, writing
+from release.tools import ReleaseError, emptied, interpreter, python_tools, run, writing
 
 #: setup.py compiles nothing if it can't find the compiler.
 NO_COMPILER = {"CC": "no-compiler"}
@@ -18,9 +18,7 @@ _LOAD_COMPILED = "import kvnode.server.member, kvnode.rpc.http2.server; assert k
 
 
 def copy_sources(target: Path) -> Path:
-    sources.copy(target, *sources.OF_PACKAGES)
-    shutil.copy(ROOT / "LICENSE", target / "node")  # for the client's package
-    return target
+    return sources.copy(target, *sources.OF_PACKAGES)
 
 
 def add_urls(release: Release, project: Path) -> None:
