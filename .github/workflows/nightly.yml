@@ -47,7 +47,8 @@ jobs:
     container:
       image: golang:1.26-bookworm
       options: --privileged --init --cgroupns=host
-      volumes: [/tmp, /var/tmp, /var/lib/containers] # tests in /tmp need RWF_NOWAIT, which an overlay refuses
+      # Tests in /tmp need RWF_NOWAIT, which an overlay refuses.
+      volumes: [/tmp, /var/tmp, /var/lib/containers, "/lib/modules:/lib/modules:ro"]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -57,6 +58,7 @@ jobs:
       - run: |
           git config --system --add safe.directory '*'
           apt-get update -qq
-          apt-get install -y -qq python3-venv python3-dev
+          apt-get install -y -qq python3-venv python3-dev kmod
+      - run: modprobe br_netfilter # for NetworkPolicies; the runners don't load it
       - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run packages nightly

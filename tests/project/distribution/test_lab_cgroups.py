@@ -28,6 +28,17 @@ def lay_out(root: Path, files: dict[str, str]) -> Path:
     return root
 
 
+def test_a_lab_without_the_bridge_filter_refuses_to_enforce_policies(
+    cgroups: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    cli = importlib.import_module("kubelab.cli")
+    monkeypatch.setattr(cli.layout, "BRIDGE_FILTER", tmp_path / "missing")
+    monkeypatch.setattr(cli, "check", lambda: None)
+    monkeypatch.setattr(cli, "build", lambda: pytest.fail("it would start the lab"))
+    with pytest.raises(cli.LabError, match="modprobe br_netfilter"):
+        cli.up(1, None, 1, has_firewall=True)
+
+
 def test_with_version_1_a_node_has_a_group_for_each_controller(cgroups: ModuleType, tmp_path: Path) -> None:
     cgroups.create("node-1", lay_out(tmp_path, V1))
     assert {group.parent.name for group in tmp_path.rglob("node-1")} == {"cpu", "cpuset", "memory", "pids"}

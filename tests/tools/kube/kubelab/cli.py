@@ -100,6 +100,9 @@ def up(
 ) -> None:
     """Start the lab. If it already runs, stop it first."""
     check()
+    if has_firewall and not layout.BRIDGE_FILTER.exists():
+        # kube-proxy would hide every caller behind its node's address, which no pod selector matches.
+        raise LabError("NetworkPolicies need the kernel's bridge filter: run `modprobe br_netfilter`")
     build()
     if layout.STATE.exists():
         down()

@@ -24,6 +24,8 @@ VOLUMES = STATE / "volumes"
 ADMIN_KUBECONFIG = STATE / "admin.kubeconfig"
 POD_DELAYS = STATE / "pod-delays"
 HAS_FIREWALL = STATE / "has-firewall"
+#: Exists if the kernel has loaded br_netfilter.
+BRIDGE_FILTER = Path("/proc/sys/net/bridge")
 """This file exists if the nodes enforce NetworkPolicies."""
 
 KUBERNETES_VERSION = os.environ.get("KUBE_VERSION", "1.34.3")

@@ -83,7 +83,7 @@ def write_proxy_config() -> None:
         "clientConnection": {"kubeconfig": str(layout.STATE / "proxy.kubeconfig")},
         "clusterCIDR": layout.POD_CIDR,
         # Without the kernel's bridge filter, an answer from a pod on the same node would skip the rules.
-        "iptables": {"masqueradeAll": not Path("/proc/sys/net/bridge").exists()},
+        "iptables": {"masqueradeAll": not layout.BRIDGE_FILTER.exists()},
         "conntrack": {"maxPerCore": 0},  # keep the kernel's limit, which holds for the whole machine
         "healthzBindAddress": "127.0.0.1:10256",
         "metricsBindAddress": "127.0.0.1:10249",
