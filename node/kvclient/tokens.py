@@ -10,6 +10,7 @@ certificate.  So a client with a password also logs in when such a call is refus
 """
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,12 +19,12 @@ from kvnode.pb import rpc_pb2
 from kvclient._base.single_flight import SingleFlight
 from kvclient.errors import AuthenticationFailedError, KvClientError
 
-__all__ = ["STAND_IN_SUFFIX", "Credentials", "Metadata", "Tokens", "token_metadata"]
+__all__ = ["Credentials", "Metadata", "Tokens", "token_metadata", "without_stand_in"]
 
 Metadata = tuple[tuple[str, str], ...]
 
-STAND_IN_SUFFIX: Final = "+next"
-"""The suffix of the temporary user that has a KVUser's new password during a rotation's grace period."""
+_STAND_IN_SUFFIXES: Final = ("+next", "+next2")
+"""Of the two users that take turns at having a KVUser's new password during a rotation's grace period."""
 
 _NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 _USER_EMPTY: Final = "etcdserver: user name is empty"
@@ -131,14 +132,23 @@ class Tokens:
             if self.old_password:
                 request.password = self.old_password
             elif latest != previous:
-                # The Secret has just changed, so a rotation may be under way, in which only the temporary
-                # user NAME+next has the new password.  A pod can see that password before the operator has
-                # updated the user name in the Secret.  So try the temporary user.
-                request.name += STAND_IN_SUFFIX
-                self._credentials = Credentials(request.name, request.password)
+                # The Secret has just changed, so a rotation may be under way, in which only a stand-in has
+                # the new password.  A pod can see that password before the operator has updated the user
+                # name in the Secret.  So try the stand-ins.
+                for suffix in _STAND_IN_SUFFIXES:
+                    request.name = without_stand_in(latest.user) + suffix
+                    self._credentials = Credentials(request.name, request.password)
+                    with suppress(AuthenticationFailedError):
+                        return (await self.authenticate(request)).token
+                raise
             else:
                 raise
         return (await self.authenticate(request)).token
+
+
+def without_stand_in(user: str) -> str:
+    """Return the KVUser's own user name, if ``user`` is one of its stand-ins."""
+    return next((user.removesuffix(suffix) for suffix in _STAND_IN_SUFFIXES if user.endswith(suffix)), user)
 
 
 def token_metadata(token: str) -> Metadata:

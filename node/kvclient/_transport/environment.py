@@ -16,7 +16,7 @@ from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
 from kvclient._transport.endpoints import Endpoint, parse_endpoints
 from kvclient.tls import TlsConfig
-from kvclient.tokens import STAND_IN_SUFFIX, Credentials
+from kvclient.tokens import Credentials, without_stand_in
 
 __all__ = [
     "DEFAULT_FOLDER",
@@ -75,8 +75,8 @@ class Access:
         resolved = self
         if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
             resolved = replace(resolved, endpoints=endpoints)
-        # During a password rotation, the Secret may name a temporary user, NAME+next, with the new password.
-        names = {user.removesuffix(STAND_IN_SUFFIX) for user in ((self.user or "").partition(":")[0], name)}
+        # During a password rotation, the Secret may name a stand-in (NAME+next) with the new password.
+        names = {without_stand_in(user) for user in ((self.user or "").partition(":")[0], name)}
         is_user_from_secret = self.user == os.environ.get("ETCDCTL_USER") and len(names) == 1
         if name and password and not self.password and (is_user_from_secret or self.user in (None, name)):
             resolved = replace(resolved, user=name, password=password)
