@@ -3,7 +3,7 @@
 import asyncio
 import os
 import shutil
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 
 import kvclient
 import pytest
@@ -111,6 +111,54 @@ async def test_a_watch_continues_if_the_secret_does_not_name_the_stand_in_yet(se
             await root.auth.change_password("shop+next", "edited")
             await root.put("/shop/watched", "seen")
             assert (await anext(watch)).events[0].kv.value == b"seen"
+
+
+async def test_a_client_follows_the_secret_to_the_second_stand_in(secret, guarded, authority, monkeypatch):
+    mount(secret, guarded, authority.issue("nobody"))
+    monkeypatch.setenv("ETCDCTL_USER", "shop:from the pod's start")
+    fill(secret, username="shop+next2", password="second turn")
+    async with Client(**guarded) as root:
+        await root.auth.add_user("shop+next2", "second turn")
+        await root.auth.grant_role("shop+next2", "shop")
+        async with Client.from_env() as client:
+            await client.put("/shop/turn", "1")
+            fill(secret, username="shop", password="fourth turn")
+            await root.auth.change_password("shop+next2", "fourth turn")
+            await client.put("/shop/turn", "2")
+
+
+@pytest.mark.parametrize("has_password", [False, True])
+async def test_a_running_client_follows_a_kvuser_that_is_created_again(
+    secret, guarded, authority, has_password
+):
+    name = f"again-{has_password}"
+
+    async def add(life):
+        for user, password in ((name, life), (f"{name}+cert-{life}", None)):
+            await root.auth.add_user(user, password)
+            await root.auth.grant_role(user, "shop")
+
+    def show(life):
+        mount(secret, guarded, authority.issue(f"{name}+cert-{life}"))
+        fill(secret, **({"username": name, "password": life} if has_password else {}))
+
+    async def writes():
+        with suppress(kvclient.PermissionDeniedError):
+            return await client.put("/shop/again", "1")
+
+    async with Client(**guarded) as root:
+        await add("first")
+        show("first")
+        async with Client.from_env() as client:
+            assert await writes()
+            for user in name, f"{name}+cert-first":
+                await root.auth.delete_user(user)
+            await add("second")
+            assert not await writes()
+            show("second")
+            async with asyncio.timeout(DEADLINE_S):
+                while not await writes():
+                    await asyncio.sleep(0.05)
 
 
 async def test_a_running_kvctl_reads_a_new_password(secret, guarded, authority):

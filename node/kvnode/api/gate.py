@@ -23,7 +23,7 @@ from kvnode.api.load.flow import USER, Flow, host_of
 from kvnode.api.load.usage import EXTRA_WORK, OTHER, Meter
 from kvnode.api.load.window import Slot
 from kvnode.api.policy import Access, Policy, Rpc, descriptor_of
-from kvnode.api.port import Call, UnaryCall, UnaryMethod
+from kvnode.api.port import Call, UnaryCall, UnaryMethod, ask_to_reconnect
 from kvnode.apply.applier import Applier
 from kvnode.apply.following import FillingError
 from kvnode.auth.caller import Caller
@@ -47,6 +47,8 @@ __all__ = ["ANONYMOUS_BYTES", "REQUEST_COPIES", "Gate", "token_of"]
 ResultT = TypeVar("ResultT")
 
 _BEARER = "bearer "
+#: In the name of a user whom the operator adds for the certificates of one KVUser.
+_CERTIFICATE_MARK = "+cert-"
 
 #: Larger requests are parsed only after authentication, because parsing may take tens of milliseconds.
 #: Smaller ones are parsed first, so that malformed ones get the same error as from etcd.
@@ -177,6 +179,9 @@ class Gate:
             return caller
         # Calls through a gateway come with the gateway's own certificate, which doesn't identify the user.
         if self._common_name_is_user and call.common_name and "grpcgateway-accept" not in call.metadata:
+            if auth.user(call.common_name) is None and _CERTIFICATE_MARK in call.common_name:
+                # If the KVUser was created again, a new connection brings the client's new certificate.
+                ask_to_reconnect(call)
             return Caller(call.common_name, auth.revision)
         raise UserEmptyError
 

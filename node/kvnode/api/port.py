@@ -29,6 +29,7 @@ __all__ = [
     "UnaryCall",
     "UnaryHandler",
     "UnaryMethod",
+    "ask_to_reconnect",
     "sender_in_parts",
 ]
 
@@ -132,6 +133,12 @@ SendInParts = Callable[[bytes, int, AsyncIterator[bytes]], Awaitable[None]]
 def sender_in_parts(call: Call) -> SendInParts | None:
     """Return the call's method ``send_in_parts``, which a transport need not have."""
     return getattr(call, "send_in_parts", None)
+
+
+def ask_to_reconnect(call: Call) -> None:
+    """Have the client make its next calls on a new connection, if the transport can ask for that."""
+    if (retire := getattr(call, "retire_connection", None)) is not None:
+        retire()
 
 
 UnaryHandler = Callable[[bytes, UnaryCall], None]

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, Generic, TypeVar
 
-from kvnode.api.port import Call, RpcError, UnaryHandler
+from kvnode.api.port import Call, RpcError, UnaryHandler, ask_to_reconnect
 from kvnode.server.unexpected import unexpected
 from kvnode.status import StatusCode
 
@@ -44,6 +44,9 @@ class WrappedCall(Generic[_Wrapped]):
     @property
     def is_cancelled(self) -> bool:
         return self._call.is_cancelled
+
+    def retire_connection(self) -> None:
+        ask_to_reconnect(self._call)
 
 
 class AwaitedCall(WrappedCall[Call]):

@@ -1,4 +1,4 @@
-"""Opens a cluster's users and roles with the operator's login."""
+"""Opens a cluster's users and roles with the operator's login, and finds those of a KVUser."""
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
@@ -11,8 +11,14 @@ from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import SECRETS
 from kvoperator.manifests.credentials import content_of
 from kvoperator.model.spec import EffectiveSpec
+from kvoperator.model.users import Identity
 
-__all__ = ["open_accounts"]
+__all__ = ["certificate_users", "open_accounts"]
+
+
+async def certificate_users(accounts: AccountsApi, identity: Identity) -> list[str]:
+    """Those of this KVUser and its predecessors. This lists all users, so ordinary passes do without it."""
+    return sorted(filter(identity.is_certificate_user, await accounts.users()))
 
 
 async def open_accounts(

@@ -23,6 +23,7 @@ _FULL_OR_FENCED: Final = (StatusCode.RESOURCE_EXHAUSTED, StatusCode.FAILED_PRECO
 _FULLEST_PREFIXES: Final = 5000
 """The most that members list."""
 _MAX_ROLES: Final = 50_000
+_MAX_USERS: Final = 4 * _MAX_ROLES
 _MAX_ENTRIES: Final = 10_000
 """Of any other list in an answer. A team chooses the members' image, and so their answers."""
 _FULL_RATIO: Final = 0.95
@@ -45,6 +46,8 @@ class AccountsApi(Protocol):
     async def accepts(self, user: str, password: str) -> bool:
         """Whether the user can log in with this password. Authentication must be on."""
         ...
+
+    async def users(self) -> frozenset[str]: ...
 
     async def roles(self) -> frozenset[str]: ...
 
@@ -98,6 +101,9 @@ class _Accounts:
                 return False
             raise
         return True
+
+    async def users(self) -> frozenset[str]:
+        return frozenset(_at_most(_MAX_USERS, "users", (await self._auth.users()).users))
 
     async def roles(self) -> frozenset[str]:
         return frozenset(_at_most(_MAX_ROLES, "roles", (await self._auth.roles()).roles))

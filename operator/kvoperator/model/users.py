@@ -42,6 +42,9 @@ _ACCESS: Final[dict[str, Access]] = {"Read": "read", "Write": "write", "ReadWrit
 _USERNAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 _MAX_NAME_LENGTH: Final = 64
 """The limit of a certificate's common name."""
+_CERTIFICATE_MARK: Final = "+cert-"
+"""Members know it too. If such a user is gone, they ask its clients to connect again."""
+_TAG_LENGTH: Final = 12
 _ROLE: Final = re.compile(rf"kvuser:(?:([a-z0-9-]+)/)?([a-z0-9][a-z0-9.-]*)(?::({_USERNAME.pattern}))?")
 
 
@@ -68,6 +71,23 @@ class Identity:
     @property
     def users(self) -> tuple[str, ...]:
         return self.user, *self.stand_ins
+
+    def certificate_user(self, uid: str) -> str:
+        """A further user with the same role and no password, whom the operator's certificates name.
+
+        ``uid`` is the KVUser's, so a deleted one's certificate opens nothing for a successor of its name.
+        """
+        return f"{self._certificate_stem}{hashlib.sha256(uid.encode()).hexdigest()[:_TAG_LENGTH]}"
+
+    def is_certificate_user(self, name: str) -> bool:
+        """Whether ``name`` is that user of any KVUser with this user name."""
+        return name[:-_TAG_LENGTH] == self._certificate_stem
+
+    @property
+    def _certificate_stem(self) -> str:
+        return (
+            _shortened(self.user, _MAX_NAME_LENGTH - len(_CERTIFICATE_MARK) - _TAG_LENGTH) + _CERTIFICATE_MARK
+        )
 
 
 def cluster_namespace(kvuser: Mapping[str, Any]) -> str:
@@ -141,12 +161,16 @@ def identity_of_role(cluster: str, role: str) -> Identity | None:
 def _identity(cluster: str, tenant: str, name: str, username: str) -> Identity:
     role = f"kvuser:{_qualified(tenant, name)}" + ("" if username == name else f":{username}")
     user = _qualified(tenant, username)
-    if tenant and len(user) > _MAX_NAME_LENGTH:
-        # Truncate the name, and append a hash to keep it unique. `_USERNAME` forbids "~", so the result can't
-        # collide with a name that another KVUser has chosen.
-        suffix = "~" + hashlib.sha256(user.encode()).hexdigest()[:32]
-        user = user[: _MAX_NAME_LENGTH - len(suffix)] + suffix
+    user = _shortened(user, _MAX_NAME_LENGTH) if tenant else user
     return Identity(cluster=cluster, user=user, role=role, tenant=tenant)
+
+
+def _shortened(name: str, length: int) -> str:
+    """A hash keeps a truncated name unique. `_USERNAME` forbids "~", so no KVUser can choose the result."""
+    if len(name) <= length:
+        return name
+    suffix = "~" + hashlib.sha256(name.encode()).hexdigest()[:32]
+    return name[: length - len(suffix)] + suffix
 
 
 def _qualified(tenant: str, name: str) -> str:

@@ -30,6 +30,7 @@ class Checked:
     stamp: object = None
     """See `KnownAuth.stamp`."""
     spec: UserSpec | None = None
+    certificate_user: str = ""
     login: tuple[str, SecretNotes] | None = None
     """The password's digest, and the state of its rotation."""
 

@@ -10,7 +10,7 @@ back. The stand-in is not deleted, because a pod that started during the rotatio
 an environment variable. For the same reason the next rotation uses "app+next2", and the two then take turns.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 
 from kvoperator.model import auth
@@ -18,7 +18,7 @@ from kvoperator.model.permissions import covers, plan_permissions
 from kvoperator.model.users import Identity
 from kvoperator.user.spec import UserSpec
 
-__all__ = ["Account", "Accounts", "is_foreign", "next_turn", "plan_accounts"]
+__all__ = ["Account", "Accounts", "is_foreign", "next_turn", "plan_accounts", "plan_certificate_user"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,17 @@ def plan_accounts(
             changes += (auth.RevokeRole(name, other) for other in sorted(roles - {role}))
             roles &= {role}
             changes.append(auth.SetPassword(name, password))
-        if role not in roles:
-            changes.append(auth.GrantRole(name, role))
-        changes += (auth.RevokeRole(name, other) for other in sorted(roles - {role}))
+        changes += _give_only(role, name, roles)
     return changes
+
+
+def plan_certificate_user(identity: Identity, existing: Accounts, name: str) -> list[auth.AuthChange]:
+    """The changes that let the Secret's certificate log in. ``name`` is its `Identity.certificate_user`."""
+    if account := existing.users.get(name):
+        return _give_only(identity.role, name, account.roles)
+    return [auth.AddUser(name, None), *_give_only(identity.role, name, ())] if name else []
+
+
+def _give_only(role: str, user: str, present: Collection[str]) -> list[auth.AuthChange]:
+    grants = [] if role in present else [auth.GrantRole(user, role)]
+    return [*grants, *(auth.RevokeRole(user, other) for other in sorted(present) if other != role)]

@@ -8,15 +8,24 @@ the same role (the stand-in) has the new password while the old password stays v
 annotation on the Secret (the notes) records the state of the rotation.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from kvoperator.base.accounts import certificate_users
 from kvoperator.base.kind import Tools
 from kvoperator.base.passwords import new_password
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import Manifest
-from kvoperator.errors import KubeRefusedError, KubeUnavailableError
-from kvoperator.model.auth import AuthChange, AuthStatus, Permissions, SetPassword, password_problem
+from kvoperator.errors import KubeError, KubeRefusedError, KubeUnavailableError
+from kvoperator.model.auth import (
+    AuthChange,
+    AuthStatus,
+    DeleteUser,
+    Permissions,
+    SetPassword,
+    password_problem,
+)
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import hex_id
@@ -25,7 +34,14 @@ from kvoperator.model.status import from_timestamp, to_timestamp
 from kvoperator.model.users import is_new
 from kvoperator.user.account import Checked, UserState, apply_changes, auth_status
 from kvoperator.user.cluster import UserCluster, read_accounts
-from kvoperator.user.plan import Account, Accounts, is_foreign, next_turn, plan_accounts
+from kvoperator.user.plan import (
+    Account,
+    Accounts,
+    is_foreign,
+    next_turn,
+    plan_accounts,
+    plan_certificate_user,
+)
 from kvoperator.user.pods import refresh_mounts, restart_advice, stale_pods
 from kvoperator.user.prefixes import STATUS_FIELDS, has_keys_under, prefix_advice
 from kvoperator.user.quotas import is_rule_set, quota_problem, shown_usage
@@ -41,7 +57,7 @@ from kvoperator.user.secret import (
 from kvoperator.user.sources import SecretReader
 from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError, write_status
-from kvoperator.user.tls import user_tls
+from kvoperator.user.tls import certificate_user_in, user_tls
 
 __all__ = ["UserSync"]
 
@@ -60,6 +76,7 @@ class UserSync:
     cluster: UserCluster
     state: UserState
     _sources: SecretReader = field(init=False)
+    _certificate_user: str = field(init=False, default="")
 
     def __post_init__(self) -> None:
         self._sources = SecretReader(self.tools, self.cluster, self.user)
@@ -101,6 +118,7 @@ class UserSync:
         old_values = values_of(live, spec)
         password = await self._password(old_values.get("password"))
         tls = await user_tls(self._sources, spec, old_values)
+        self._certificate_user = certificate_user_in(tls.values, spec.identity)
         notes = replace(notes_of(live), keys=spec.keys)
         values = {
             "endpoints": cluster.service_url.encode(),
@@ -126,6 +144,9 @@ class UserSync:
         self.state.new_password = ""
         if self._is_moving:
             await refresh_mounts(tools, secret)
+        elif live is None and self._certificate_user:
+            with suppress(KubeError):  # running pods have a predecessor's certificate, which has ended
+                await refresh_mounts(tools, secret)
         if not covers(spec.permissions, self._known_permissions() or {}):
             return False  # the status describes this spec only after the cluster has narrowed the role
         reason = await self._report(secret, status, notes, tls.problem)
@@ -152,7 +173,7 @@ class UserSync:
         )
         old_values = values_of(live, self.spec)
         if live is not None and is_own(live, self.user) and old_values.keys() >= {"endpoints", "username"}:
-            tls = await user_tls(self._sources, self.spec, old_values)
+            tls = await user_tls(self._sources, self.spec, old_values, can_add_user=False)
             await self._write_secret(
                 {**old_values, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live
             )
@@ -192,7 +213,7 @@ class UserSync:
 
     def _wanted(self) -> Checked:
         stamp = self.tools.known_auth[self.cluster.key].stamp(self.spec.identity)
-        return Checked(stamp, self.spec)
+        return Checked(stamp, self.spec, self._certificate_user)
 
     async def _sync_accounts(
         self,
@@ -207,7 +228,7 @@ class UserSync:
         identity, wanted = self.spec.identity, self._wanted()
         digest = digest_of(self.user, password)
         now_s = self.tools.clock()
-        existing = await read_accounts(accounts, identity)
+        existing = await read_accounts(accounts, identity, self._certificate_user)
         was_created = (self.user.get("status") or {}).get("clusterID") == hex_id(status.cluster_id)
         if is_foreign(existing, was_created=was_created):
             message = (
@@ -217,7 +238,7 @@ class UserSync:
             raise BlockedError(Reason.USERNAME_TAKEN, message)
 
         async def check_password(name: str, account: Account) -> Account:
-            if password is None:
+            if password is None or name == self._certificate_user:
                 return account
             if not status.is_enabled:  # then nobody can log in
                 return replace(account, has_password=digest == notes.applied)
@@ -250,6 +271,12 @@ class UserSync:
             stand_in=identity.stand_ins[turn] if keeps_old_password else None,
             is_takeover=not was_created and not knows_login,
         )
+        changes += plan_certificate_user(identity, existing, self._certificate_user)
+        is_name_new = self._certificate_user and self._certificate_user not in existing.users
+        if existing.permissions is not None and (is_name_new or not was_created):
+            # The role may be a predecessor's. Its certificate ends first, even if a later change fails.
+            others = set(await certificate_users(accounts, identity)) - {self._certificate_user}
+            changes[:0] = map(DeleteUser, sorted(others))
         await self._apply_changes(accounts, existing, changes)
         if keeps_old_password:
             notes = replace(notes, pending=digest, pending_until_s=until_s, turn=turn)

@@ -9,11 +9,12 @@ from kvoperator.manifests.credentials import content_of
 from kvoperator.model import names
 from kvoperator.model.conditions import Reason
 from kvoperator.model.tls import ManagedTls, client_ca_secret
+from kvoperator.model.users import Identity
 from kvoperator.user.sources import SecretReader
 from kvoperator.user.spec import UserSpec
 from kvoperator.user.status import BlockedError
 
-__all__ = ["UserTls", "user_tls"]
+__all__ = ["UserTls", "certificate_user_in", "user_tls"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,8 +24,20 @@ class UserTls:
     """Why the application needs a certificate and gets none."""
 
 
-async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[str, bytes]) -> UserTls:
-    """The Secret's TLS values. A certificate in ``old_values`` is kept until renewal is due."""
+def certificate_user_in(values: Mapping[str, bytes], identity: Identity) -> str:
+    """The `Identity.certificate_user` that the Secret's certificate names, or ""."""
+    facts = certificate_info(KeyPair(values.get("certificate", b""), values.get("privateKey", b"")))
+    return facts.common_name if facts and identity.is_certificate_user(facts.common_name) else ""
+
+
+async def user_tls(
+    sources: SecretReader, spec: UserSpec, old_values: Mapping[str, bytes], *, can_add_user: bool = True
+) -> UserTls:
+    """The Secret's TLS values. A certificate in ``old_values`` is kept until renewal is due.
+
+    The next one names the same certificate user, so that open connections go on working. A certificate from
+    0.10.0 names the KVUser's own user. So does its successor, unless ``can_add_user``.
+    """
     tools, cluster = sources.tools, sources.cluster
     client_tls = cluster.spec.transport.client
     if not spec.has_password and not client_tls.checks_certificate:
@@ -81,7 +94,12 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
         # The user provided this CA, so other servers may trust it too. A certificate from it could then give
         # access to more than this cluster, which needs the consent of the Secret's owner.
         sources.require_consent(ca_secret)
-    name = "" if spec.is_certificate_anonymous else user
+    name = certificate_user_in(old_values, spec.identity)
+    name = name or spec.identity.certificate_user(sources.kvuser["metadata"]["uid"])
+    if spec.is_certificate_anonymous:
+        name = ""
+    elif facts is not None and facts.common_name == user and not can_add_user:
+        name = user
     lifetime_s = ((cluster.spec.tls and cluster.spec.tls.managed) or ManagedTls()).lifetime_s
     # During a CA rotation, keep the old certificate until the operator's own is from the new CA. That happens
     # only once all members trust the new CA.
@@ -89,7 +107,7 @@ async def user_tls(sources: SecretReader, spec: UserSpec, old_values: Mapping[st
     awaits_ca_rotation = is_trusted and not is_issued_by(operator_certificate, authority.certificate)
     if (
         facts is None
-        or facts.common_name != name
+        or facts.common_name not in (name, name and user)
         or not (awaits_ca_rotation or is_issued_by(pair.certificate, authority.certificate))
         or facts.lifetime_s > lifetime_s + 1
         # No certificate outlives its CA, so don't renew one that already expires together with the CA.

@@ -99,7 +99,8 @@ async def test_the_same_name_gives_each_namespace_its_own_user(world: World) -> 
         assert login["KVCLUSTER_RECEIPTS_UNDER"].decode() == f"/{team}/"
         assert login["KVCLUSTER_PREFIX"].decode() == f"/{team}/"
         assert world.accounts.accepts(f"{team}/web", login["password"].decode())
-        assert certificate_info(KeyPair(login["tls.crt"], login["tls.key"])).common_name == f"{team}/web"
+        name = certificate_info(KeyPair(login["tls.crt"], login["tls.key"])).common_name
+        assert access(world, name) == {f"/{team}/": "readwrite"}
         assert access(world, f"{team}/web") == {f"/{team}/": "readwrite"}
         assert world.status()["tenants"][team]["users"] == [f"{team}/web"]
     assert "KVCLUSTER_RECEIPTS_UNDER" not in secret(world, NAMESPACE)

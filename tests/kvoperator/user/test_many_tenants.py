@@ -21,7 +21,7 @@ from kvoperator.errors import (
 )
 from kvoperator.model import auth
 from kvoperator.model.quotas import StoredQuotas
-from kvoperator.model.users import identity_of_role
+from kvoperator.model.users import identity_of, identity_of_role
 from kvoperator.runtime.kinds import all_kinds
 from kvoperator.runtime.loops import Runtime
 from kvtest.operator.accounts import _Session, pods_that_admit_users
@@ -45,7 +45,7 @@ class Teams:
         self.world, self.kube, self.patch = world, world.kube, monkeypatch.setattr
         self.counts, self.due_s, self.refused = Counter(), {}, set()
         self.error = FORBIDDEN
-        for name in ("accepts", "permissions_of", "change", "set_quota"):
+        for name in ("accepts", "permissions_of", "users", "change", "set_quota"):
             self.patch(_Session, name, self._counted(name, getattr(_Session, name)))
         for verb in ("get", "list", "list_all", "create"):
             self.patch(self.kube, verb, self._guarded(verb, getattr(self.kube, verb)))
@@ -108,6 +108,12 @@ class Teams:
         secret = self.kube.find(SECRETS, team, "web")
         self.kube.update(SECRETS, secret, lambda one: one["data"].update(password=b64encode(b"new").decode()))
 
+    def users_of(self, *teams):
+        """Root, and each team's users for its password and its certificate."""
+        kvusers = [self.kube.find(USERS, team, "web") for team in teams]
+        certified = (identity_of(one).certificate_user(one["metadata"]["uid"]) for one in kvusers)
+        return {"root", *(f"{team}/web" for team in teams), *certified}
+
     def status(self, team):
         return self.kube.find(USERS, team, "web")["status"]
 
@@ -148,7 +154,7 @@ async def test_an_arrival_and_a_withdrawal_concern_no_other_tenant(teams):
     teams.withdraw("a")
     counts = await teams.run()
     assert (teams.reason("new"), teams.reason("a")) == ("AllGood", "NotGranted")
-    assert [counts[name] for name in ("accepts", "pass b", "change", "permissions_of")] == [0, 0, 4 + 2, 1]
+    assert [counts[name] for name in ("accepts", "pass b", "change", "permissions_of")] == [0, 0, 6 + 3, 1]
 
 
 async def test_resting_tenants_follow_their_cluster_and_undo_changes_by_hand(teams):
@@ -195,12 +201,12 @@ async def test_unreadable_namespaces_lose_nothing_and_hold_up_no_deletion(teams,
     assert (counts["change"], counts["set_quota"], teams.reason("a")) == (0, 0, "Refused")
     assert "can't read namespace a and 2 more" in teams.world.condition("UsersMatch")["message"]
     teams.delete("c")
-    assert (await teams.run(1))["change"] == 2
+    assert (await teams.run(1))["change"] == 3
 
     teams.refused = {("list_all", NAMESPACES, None)}  # as with watchNamespaces
     teams.withdraw("b")
     await teams.run(2)
-    assert (teams.reason("a"), teams.world.accounts.roles.keys()) == ("AllGood", {"root", "a/web"})
+    assert (teams.reason("a"), teams.world.accounts.roles.keys()) == ("AllGood", teams.users_of("a"))
 
 
 @pytest.mark.parametrize("error", [KubeRefusedError("no", code=403), KubeUnavailableError("busy", code=429)])
@@ -293,7 +299,7 @@ async def test_a_user_that_full_members_refuse_is_not_made_again_and_again(teams
 async def test_a_blocked_successor_doesnt_keep_a_deleted_login(teams, mistake):
     teams.delete("a")
     teams.add("a", **mistake)
-    assert (await teams.run(5))["change"] == 2
+    assert (await teams.run(5))["change"] == 3
     assert "a/web" not in teams.world.accounts.roles
 
 
@@ -313,8 +319,8 @@ async def test_a_failing_api_call_ends_a_deleted_login_and_no_other(teams, call,
     teams.use_cache()
     teams.delete("a")
     teams.add("a", permissions=NARROW)
-    assert (await teams.run())["change"] == 2 + 2  # narrowed at once, and removed when nobody has claimed it
-    assert (accounts.roles.keys(), teams.reason("a")) == ({"root", "b/web", "c/web"}, "Refused")
+    assert (await teams.run())["change"] == 2 + 3  # narrowed at once, and removed when nobody has claimed it
+    assert (accounts.roles.keys(), teams.reason("a")) == (teams.users_of("b", "c"), "Refused")
     assert str(error) in teams.status("a")["conditions"][0]["message"]
     teams.refused.clear()
     await teams.run()
@@ -386,7 +392,7 @@ async def test_a_mistake_in_the_clusters_spec_keeps_no_access_and_changes_nothin
     teams.add("a")
     teams.delete("b")
     teams.withdraw("c")
-    assert ((await teams.run(2))["change"], accounts.roles.keys()) == (6, {"root", "stays/web"})
+    assert ((await teams.run(2))["change"], accounts.roles.keys()) == (9, teams.users_of("stays"))
     world.change_spec({"grants": [GRANT | {"prefix": "/{namespace}/x/"}]})
     await teams.run(1)
     assert list(accounts.permissions["kvuser:stays/web"]) == [(b"/stays/x/", b"/stays/x0")]
@@ -459,7 +465,7 @@ async def test_a_login_ends_while_the_clusters_status_cant_be_written(teams):
     teams.world.forbidden["patchstatus", CLUSTERS.plural] = 400
     teams.delete("a")
     await teams.run(1)
-    assert teams.world.accounts.roles.keys() == {"root", "b/web", "c/web"}
+    assert teams.world.accounts.roles.keys() == teams.users_of("b", "c")
 
 
 async def test_a_kvuser_confirms_a_narrowing_only_when_it_is_in_effect(teams):
@@ -575,4 +581,4 @@ async def test_users_match_does_not_rest_on_kvusers_that_can_no_longer_be_listed
     teams.refused.clear()
     await teams.run()
     assert world.condition("UsersMatch")["status"] == "True"
-    assert world.accounts.roles.keys() == {"root", "b/web", "c/web"}
+    assert world.accounts.roles.keys() == teams.users_of("b", "c")

@@ -1,5 +1,7 @@
 """A KVUser's Secret follows the cluster's scheme and authority, and the age of its certificate."""
 
+import copy
+
 import pytest
 from kvoperator.base.certificates import (
     CLIENT,
@@ -10,8 +12,17 @@ from kvoperator.base.certificates import (
     issue,
     make_authority,
 )
-from kvoperator.clients.kube import USERS
-from kvtest.operator.accounts import add_user, allow_users, read_secret, set_secret, user_condition
+from kvoperator.clients.kube import PODS, SECRETS, USERS
+from kvoperator.model.auth import DeleteUser
+from kvoperator.model.names import ANNOTATION_SECRET_VERSION
+from kvtest.operator.accounts import (
+    add_user,
+    allow_users,
+    certificate_name,
+    read_secret,
+    set_secret,
+    user_condition,
+)
 from kvtest.operator.mistakes import settled, turns
 from kvtest.operator.world import EPOCH_S, NAMESPACE, World
 
@@ -20,7 +31,7 @@ def check_certificate(world: World) -> dict[str, str]:
     secret, bundle = read_secret(world, "shop"), read_secret(world, "demo-server-tls")["ca.crt"]
     facts = certificate_info(KeyPair(secret["tls.crt"].encode(), secret["tls.key"].encode()))
     assert facts is not None
-    assert facts.common_name == "shop"
+    assert world.accounts.roles[facts.common_name] == {"kvuser:shop"}
     assert world.now_s + 60 < facts.expires_s
     trusted = [f"-----BEGIN{one}".encode() for one in bundle.split("-----BEGIN")[1:]]
     assert any(is_issued_by(secret["tls.crt"].encode(), one) for one in trusted)
@@ -56,6 +67,99 @@ async def test_the_certificate_is_renewed_and_follows_a_new_authority() -> None:
     assert first["ca.crt"].strip() not in last["ca.crt"]
     assert credentials_change_time(world) > changed
     assert world.accounts.revision == revision
+
+
+async def with_user(**spec) -> World:
+    world = await settled(1, tls={"managed": True}, auth={"managed": True})
+    add_user(world, **spec)
+    await turns(world, 2)
+    return world
+
+
+def remove(world: World, *resources, keeps_dependents=False) -> None:
+    for resource in resources:
+        world.kube.remove(
+            resource, world.kube.find(resource, NAMESPACE, "shop"), keeps_dependents=keeps_dependents
+        )
+
+
+@pytest.mark.parametrize("gap_turns", [0, 3])
+@pytest.mark.parametrize(
+    "spec", [{}, {"login": "Certificate"}, {"username": "x" * 64}], ids=["password", "certificate", "long"]
+)
+@pytest.mark.parametrize("has_certificate_again", [True, False])
+async def test_a_deleted_users_certificate_stays_useless_when_the_name_returns(
+    spec, gap_turns, has_certificate_again
+) -> None:
+    world = await with_user(**spec)
+    leaked = certificate_name(world)
+    assert world.accounts.roles[leaked]
+    remove(world, USERS, SECRETS)
+    await turns(world, gap_turns)
+    world.restart_operator()
+    add_user(
+        world, **spec | ({} if has_certificate_again else {"login": "Password", "anonymousCertificate": True})
+    )
+    await turns(world, 3)
+    assert user_condition(world)["reason"] == "AllGood"
+    assert leaked not in world.accounts.roles
+    assert bool(world.accounts.roles.get(certificate_name(world))) is has_certificate_again
+    remove(world, USERS, SECRETS)
+    await turns(world, 2)
+    assert world.accounts.roles.keys() == {"root"}
+
+
+@pytest.mark.parametrize("lost", [USERS, SECRETS], ids=["user-is-restored", "secret-is-deleted"])
+async def test_a_certificate_goes_on_working_while_its_user_or_its_secret_stays(lost) -> None:
+    world = await with_user(login="Certificate")
+    name, revision = certificate_name(world), world.accounts.revision
+    remove(world, lost, keeps_dependents=True)
+    if lost is USERS:
+        add_user(world, login="Certificate")
+    await turns(world, 3, seconds=10)
+    assert (user_condition(world)["reason"], certificate_name(world)) == ("AllGood", name)
+    assert world.accounts.revision == revision
+
+
+async def test_restored_data_admits_the_present_certificate_and_no_older_one() -> None:
+    world = await with_user()
+    backed_up = copy.deepcopy(vars(world.accounts))
+    leaked = certificate_name(world)
+    remove(world, USERS, SECRETS)
+    add_user(world)
+    await turns(world, 3)
+    secret = read_secret(world, "shop")
+    vars(world.accounts).update(backed_up)
+    await turns(world, 4, seconds=10)
+    assert read_secret(world, "shop") == secret
+    assert leaked not in world.accounts.roles
+    check_certificate(world)
+
+
+async def test_a_running_pod_gets_the_successors_certificate_at_once() -> None:
+    world = await with_user(login="Certificate")
+    volumes = [{"name": "login", "secret": {"secretName": "shop"}}]
+    pod = {"metadata": {"name": "app", "namespace": NAMESPACE}, "spec": {"volumes": volumes}}
+    world.kube.put(PODS, {"apiVersion": "v1", "kind": "Pod", **pod})
+    remove(world, USERS, SECRETS)
+    add_user(world, login="Certificate")
+    await world.operator_pass()
+    assert ANNOTATION_SECRET_VERSION in world.kube.find(PODS, NAMESPACE, "app")["metadata"]["annotations"]
+
+
+async def test_a_certificate_of_the_last_release_stays_until_its_renewal() -> None:
+    world = await with_user()
+    authority = read_secret(world, "demo-client-ca")
+    authority = KeyPair(authority["tls.crt"].encode(), authority["tls.key"].encode())
+    old = issue(authority, "shop", now_s=world.now_s, lifetime_s=30 * 86400)
+    world.accounts.change(DeleteUser(certificate_name(world)))
+    set_secret(world, "shop", {"tls.crt": old.certificate.decode(), "tls.key": old.key.decode()})
+    await turns(world, 2, seconds=600)
+    assert read_secret(world, "shop")["tls.crt"] == old.certificate.decode()
+    assert world.accounts.roles.keys() == {"root", "shop"}
+    await turns(world, 2, seconds=11 * 86400)
+    assert certificate_name(world).startswith("shop+cert-")
+    check_certificate(world)
 
 
 async def test_the_endpoint_has_a_scheme_that_the_members_serve() -> None:
@@ -110,7 +214,7 @@ async def test_the_old_password_gets_its_grace_whatever_the_certificate(is_anony
     await turns(world, 1)
     first = read_secret(world, "shop")
     facts = certificate_info(KeyPair(first["tls.crt"].encode(), first["tls.key"].encode()))
-    assert facts.common_name == ("" if is_anonymous else "shop")
+    assert facts.common_name.partition("+")[0] == ("" if is_anonymous else "shop")
     set_secret(world, "shop", {"password": "new"})
     for _ in range(14):
         await turns(world, 1, seconds=10)

@@ -176,6 +176,9 @@ class Call(Stream):
     def common_name(self) -> str | None:
         return self.connection.common_name
 
+    def retire_connection(self) -> None:
+        self.connection.retire()
+
     @property
     def deadline_s(self) -> float | None:
         if self._deadline_s is None:

@@ -292,7 +292,7 @@ class Connection:
             stream.stop()
 
     def retire(self) -> None:
-        """Called by ``TlsStream`` when the client must connect again."""
+        """Called when the client must connect again."""
         self.drain()
 
     def drain(self) -> None:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvclient.tokens import Credentials
 from kvnode.api.auth.user_hold import AWAITED_ROLE_VARIABLE
+from kvoperator.base.certificates import KeyPair, certificate_info
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import CLUSTERS, PODS, SECRETS, USERS, Manifest
 from kvoperator.errors import MemberError
@@ -23,6 +24,7 @@ __all__ = [
     "Accounts",
     "add_user",
     "allow_users",
+    "certificate_name",
     "pods_that_admit_users",
     "read_secret",
     "set_secret",
@@ -116,6 +118,9 @@ class _Session:
     async def accepts(self, user: str, password: str) -> bool:
         return self._state(needs_root=False).accepts(user, password)
 
+    async def users(self) -> frozenset[str]:
+        return frozenset(self._state().roles)
+
     async def roles(self) -> frozenset[str]:
         return frozenset(self._state().permissions)
 
@@ -176,6 +181,13 @@ def read_secret(world: "World", name: str) -> dict[str, str]:
     return {key: value.decode() for key, value in content_of(secret).items()}
 
 
+def certificate_name(world: "World", secret: str = "shop") -> str:
+    """The user whom the Secret's certificate names, or ""."""
+    values = read_secret(world, secret)
+    facts = certificate_info(KeyPair(values.get("tls.crt", "").encode(), values.get("tls.key", "").encode()))
+    return facts.common_name if facts else ""
+
+
 def set_secret(world: "World", name: str, values: dict[str, str]) -> None:
     """Create a Secret, or change some of its keys."""
     live = world.kube.find(SECRETS, NAMESPACE, name)
@@ -230,6 +242,7 @@ def unmet_promise(world: "World") -> str:
     allowed.update(
         name for user in users for name in (user, f"{user}+next", f"{user}+next2", f"kvuser:{user}")
     )
+    allowed.update(certificate_name(world, user) for user in users)
     if left := {*accounts.roles, *accounts.permissions} - allowed:
         return f"{sorted(left)} have no KVUser"
     if not accounts.people.items() <= accounts.passwords.items():

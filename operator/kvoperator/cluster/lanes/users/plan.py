@@ -196,9 +196,9 @@ def plan_unchecked(context: Context, what: str) -> Proposal[AdmitUsers]:
 def plan_removal(role: str, users: Mapping[str, frozenset[str] | None]) -> list[auth.AuthChange]:
     """The changes that delete an account.
 
-    ``users`` has the roles of the account's user and of its stand-in, a second user for password changes. A
-    user that has only other roles was made by a person, and stays. The role is deleted last, because it shows
-    that the users are the operator's.
+    ``users`` has the roles of the account's user, and of its further users for certificates and password
+    changes. A user that has only other roles was made by a person, and stays. The role is deleted last,
+    because it shows that the users are the operator's.
     """
     own_users = (name for name, roles in users.items() if roles is not None and (role in roles or not roles))
     return [*map(auth.DeleteUser, own_users), auth.DeleteRole(role)]

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from kvoperator.base.accounts import certificate_users
 from kvoperator.base.kind import Tools
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.events import Event
@@ -33,6 +34,12 @@ logger = logging.getLogger(__name__)
 
 _ACCOUNTS_PER_ROUND: Final = 50
 """After that many, the lane reports those that are left."""
+
+
+async def _users_of(session: AccountsApi, account: Identity) -> dict[str, frozenset[str] | None]:
+    """The roles of each user that the account may have."""
+    names = (*await certificate_users(session, account), *account.users)
+    return {name: await session.roles_of(name) for name in names}
 
 
 class Withdrawal:
@@ -168,8 +175,7 @@ class Withdrawal:
         limit = self._ceiling(account, present, live)
         if limit is None:
             self._known.touch(account)
-            users = {name: await session.roles_of(name) for name in account.users}
-            await self._apply(session, plan.plan_removal(account.role, users))
+            await self._apply(session, plan.plan_removal(account.role, await _users_of(session, account)))
             self._removed.append(account)
             self._has_acted = True
         if limit in (None, present):
@@ -200,8 +206,8 @@ class Withdrawal:
     async def _revoke_other_roles(self, session: AccountsApi, account: Identity, wishes: Wishes) -> None:
         if not self._known.is_checked(account):
             stamp = self._known.stamp(account)
-            for user in account.users:
-                others = (await session.roles_of(user) or frozenset()) - {account.role}
+            for user, roles in (await _users_of(session, account)).items():
+                others = (roles or frozenset()) - {account.role}
                 await self._apply(session, [auth.RevokeRole(user, role) for role in sorted(others)])
             self._known.claim(
                 account, wishes.kvusers[account]["metadata"]["uid"], self._present[account], stamp
