@@ -11,6 +11,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +21,7 @@ from kvclient.aio import Client
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Catalog
+from kvtools.backup.names import Snapshot
 from kvtools.backup.unproven import Unproven
 from kvtools.backup.verify import remove_leftovers
 from kvtools.changes.errors import BackupError
@@ -191,7 +193,7 @@ class ArchiverService:
                 status.gaps if status.plan else None,
             )
         _, window, gaps = self._window_cache
-        window = _without_unreadable(window, catalog, status.unreadable)
+        window = _without_unreadable(window, catalog, status.unreadable, has_key=self._key is not None)
         if (newest := status.snapshot) is not None:
             # Changes after a gap can be restored only once the snapshot that follows the gap is stored.
             is_gapless = is_continuous and status.revision >= newest.revision and status.gaps == gaps
@@ -225,18 +227,19 @@ class ArchiverService:
 
 
 def _without_unreadable(
-    window: ArchiverReport, catalog: Catalog, unreadable: Sequence[Unproven]
+    window: ArchiverReport, catalog: Catalog, unreadable: Sequence[Unproven], *, has_key: bool
 ) -> ArchiverReport:
-    """Begin the range after the last snapshot that no present key opens."""
+    """Begin the range after the last snapshot that a restore with the present keys would refuse."""
     last = max((revisions.last_revision for revisions in unreadable), default=0)
-    if last < window.earliest_revision or not last:
+
+    def is_usable(file: Snapshot) -> bool:
+        return file.revision > last and (file.name.endswith(".age") or not has_key)
+
+    snapshots = catalog.with_manifest
+    usable = list(takewhile(is_usable, reversed(snapshots)))
+    if len(usable) in (0, len(snapshots)) or usable[-1].time_ms <= window.earliest_ms:
         return window
-    first = next((snapshot for snapshot in catalog.snapshots if snapshot.revision > last), None)
-    return (
-        window
-        if first is None
-        else replace(window, earliest_ms=first.time_ms, earliest_revision=first.revision)
-    )
+    return replace(window, earliest_ms=usable[-1].time_ms, earliest_revision=usable[-1].revision)
 
 
 def _window(catalog: Catalog, is_continuous: bool) -> ArchiverReport:

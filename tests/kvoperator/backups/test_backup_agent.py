@@ -258,6 +258,22 @@ async def test_restarts_keep_the_schedule_and_retention_keeps_the_newest(
         assert await pod.until(bool) == replace(before, request="")
 
 
+@pytest.mark.parametrize("had_key", [False, True])
+async def test_the_range_begins_with_the_first_snapshot_for_the_present_key(
+    member: MemberProcess, tmp_path: Path, had_key: bool
+) -> None:
+    target = tmp_path / "archive"
+    async with archiving(member, target, key=Key.generate() if had_key else None) as pod:
+        before = await pod.until(lambda report: report.snapshots)
+    async with connect(member) as client:
+        await client.put("key", "value")
+    async with archiving(member, target, key=Key.generate()) as pod:
+        after = await pod.until(lambda report: report.snapshots == 2 and report.proven_ms)
+    assert (before.earliest_revision, after.earliest_revision) == (1, 2)
+    assert after.earliest_ms == after.snapshot_ms
+    assert any(why == "OtherKey" for *_, why in after.unproven) is had_key
+
+
 async def test_a_cluster_that_lost_archived_writes_goes_on_in_a_new_generation(
     member: MemberProcess, start: Start, restore: Restore, tmp_path: Path
 ) -> None:
