@@ -28,6 +28,8 @@ SAMPLE = (
     "auto-restore/unstoppable/all",
     "scale-out/unpulled/older",
     "wake/unscheduled/most",
+    "wake/evicted/most",
+    "restore/unstoppable/most",
     "snapshot/native-sidecar/all",
 )
 
@@ -91,6 +93,17 @@ async def test_a_restore_outlasts_two_evictions():
     await until(world, lambda: seen.update(pod_uids(world)) or len(seen) == 3 + REPEATS, step_s=10)
     obstacle.end()
     await until(world, lambda: world.swaps, limit_s=120)
+
+
+async def test_earlier_evictions_hide_no_later_cause():
+    world = await settled(3)
+    (evictions := Obstacle(world, "evicted", "demo-1".__eq__)).begin()
+    world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, "demo-1"))
+    await until(world, lambda: "keep being evicted" in message(world), step_s=10)
+    evictions.kind = "unattached"
+    await until(world, lambda: commands(world), step_s=30)
+    assert world.condition("Ready")["reason"] == "MountFailed"
+    assert "replace-member=demo-1" in commands(world)[0]
 
 
 async def test_the_start_after_a_failed_restore_is_no_lost_quorum():

@@ -78,6 +78,8 @@ class PodLife:
     """That container is one of the operator's. They may take as long as the data needs."""
     eviction: str = ""
     """Why Kubernetes has ended the pod, if it has."""
+    follows_eviction: bool = False
+    """A predecessor was evicted before it got ready, and nothing else is wrong. `judged` sets this."""
     waiting_reason: str | None = None
     last_exit: ContainerExit | None = None
     """Of the main container."""
@@ -157,9 +159,12 @@ def judged(
         is_node_ready: What the Node says; None if nobody has read it.
         evictions: Why each of its predecessors was ended before it got ready.
     """
+    # What holds up the present pod says more than the end of the earlier ones.
+    if evictions and (pod.eviction or pod.is_terminating or not (pod.cause or pod.is_failing)):
+        pod = replace(pod, follows_eviction=True)
     if pod.is_terminating:
         return _judged_while_stopping(pod, now_s - pod.stop_due_s, is_node_ready)
-    if len(evictions) >= REPEATS:
+    if pod.follows_eviction and len(evictions) >= REPEATS:
         message = f"its pods keep being evicted: {evictions[-1]}"
         return replace(pod, is_stuck=True, cause=Reason.CONTAINER_FAILED, message=message, detail=message)
     if pod.is_running and not pod.message:

@@ -12,7 +12,7 @@ from kvoperator.cluster.plan.facts.faults import (
 )
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.quorum import quorum_of
-from kvoperator.cluster.plan.remedies import by_request
+from kvoperator.cluster.plan.remedies import by_forcing, by_request
 from kvoperator.cluster.plan.steps.request import accept, operation_in_progress, refuse, request_of
 from kvoperator.model.advice import Advice, Diagnosis, advise
 from kvoperator.model.conditions import ConditionType, Reason
@@ -152,7 +152,11 @@ def _lacks_only_pod(context: Context, ordinal: int) -> bool:
         return False
     if pod is None:
         return bool(observed.obstacle(ordinal))
-    if pod.is_running or pod.is_terminating or pod.is_node_lost or pod.is_pinned or pod.last_exit:
+    if pod.cannot_stop or pod.is_pinned:
+        return False
+    if pod.follows_eviction and not pod.restarts:
+        return True
+    if pod.is_running or pod.is_terminating or pod.last_exit:
         return False
     if pod.cause is Reason.UNSCHEDULABLE:
         return pod.lacks_room
@@ -182,7 +186,11 @@ def explain_lost_quorum(context: Context, reason: Reason, problem: str) -> Diagn
         "nodes), and then"
     )
     remedy = by_request(observed, purpose, ANNOTATION_RECOVER_FROM, best)
-    return advise(reason, f"{problem}. {_applied_text(context)}", remedy)
+    # On a node that works, such a member may come back with all its writes.
+    hanging = (
+        pod for pod in observed.pods if not pod.is_node_lost and not _loses_volume(context, pod.ordinal)
+    )
+    return advise(reason, f"{problem}. {_applied_text(context)}", *by_forcing(observed, hanging), remedy)
 
 
 def _leaderless_ordinals(context: Context) -> set[int]:

@@ -59,6 +59,10 @@ class Cell:
         """The cluster serves although the obstacle lasts, and nobody has helped."""
         self._has_begun = False
         self._written = (0, 0)
+        self._may_lose_writes = False
+        """From an advised recovery until it has given up writes."""
+        self._was_in_effect = False
+        """The edit was in effect before advice was followed, which may replace a member."""
 
     async def play(self) -> None:
         """Raises InvariantError with the story if a rule is broken."""
@@ -137,8 +141,8 @@ class Cell:
                 return  # that advice is for a corrected cause
             is_needless = "recover-from" in remedy["command"] and self._kind != "unattached"
             self._require(not is_needless, "a recovery is advised, although no volume has failed")
-            if "recover-from" in remedy["command"]:
-                self._written = (0, 0)
+            self._may_lose_writes |= "recover-from" in remedy["command"]
+            self._was_in_effect |= bool(self._flow.is_done(world))
             advice.run(world, remedy)
             has_helped = await self._run(180, lambda remedy=remedy: remedy not in advice.remedies(world))
             self._require(has_helped, f"this hasn't helped: {remedy['command']}")
@@ -217,10 +221,13 @@ class Cell:
         world.check()
         if cluster := world.cluster:
             former_id, committed = self._written
-            self._require(cluster.id != former_id or cluster.committed >= committed, "a write is lost")
+            if cluster.id == former_id and cluster.committed < committed:
+                self._require(self._may_lose_writes, "a write is lost")
+                self._may_lose_writes = False
             self._written = cluster.id, cluster.committed
         if self._has_begun and self._flow.edit and is_ready_for_flux(the_cluster(world)):
-            self._require(self._flow.is_done(world), "Flux's check passes, but the edit isn't in effect")
+            is_in_effect = self._was_in_effect or self._flow.is_done(world)
+            self._require(is_in_effect, "Flux's check passes, but the edit isn't in effect")
 
     def _require(self, holds: object, problem: str) -> None:
         if not holds:
