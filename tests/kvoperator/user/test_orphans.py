@@ -11,6 +11,7 @@ from kvoperator.model import auth
 from kvoperator.model.observed import MemberStatus
 from kvtest.operator.accounts import (
     add_user,
+    certificate_name,
     pods_that_admit_users,
     read_secret,
     unmet_promise,
@@ -177,7 +178,7 @@ async def test_a_fenced_cluster_removes_a_deleted_user_at_once_and_a_moved_one_l
     name_cluster(world, "standby")
     add_account(world, "gone", "kvuser:gone")
     await turns(world, 3, seconds=60)
-    assert set(world.accounts.roles) == {"root", "shop"}
+    assert set(world.accounts.roles) == {"root", "shop", certificate_name(world)}
     assert (world.condition("Ready")["reason"], is_reachable(world)) == ("Switched", True)
     world.restart_operator()
     await turns(world, 4, seconds=60)
@@ -211,7 +212,7 @@ async def test_a_promoted_standby_has_only_the_users_whose_kvusers_name_it(world
         )
     name_cluster(world, "demo")
     await world.operator_pass()
-    assert world.accounts.passwords == {"shop": old["password"]}
+    assert world.accounts.passwords == {"shop": old["password"], certificate_name(world): None}
     assert all(read_secret(world, "shop")[key] != old[key] for key in ("ca.crt", "tls.crt"))
     shop, other = (world.kube.find(PODS, NAMESPACE, name)["metadata"] for name in ("shop", "other"))
     assert ("annotations" in shop, "annotations" in other) == (True, False)
