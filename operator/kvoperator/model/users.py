@@ -81,7 +81,8 @@ class Identity:
 
     def is_certificate_user(self, name: str) -> bool:
         """Whether ``name`` is that user of any KVUser with this user name."""
-        return name[:-_TAG_LENGTH] == self._certificate_stem
+        stem, tag = name[:-_TAG_LENGTH], name[-_TAG_LENGTH:]
+        return stem == self._certificate_stem and not tag.strip("0123456789abcdef")
 
     @property
     def _certificate_stem(self) -> str:

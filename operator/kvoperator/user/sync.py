@@ -118,7 +118,8 @@ class UserSync:
         old_values = values_of(live, spec)
         password = await self._password(old_values.get("password"))
         tls = await user_tls(self._sources, spec, old_values)
-        self._certificate_user = certificate_user_in(tls.values, spec.identity)
+        if spec.certificate_source is None:
+            self._certificate_user = certificate_user_in(tls.values, spec.identity)
         notes = replace(notes_of(live), keys=spec.keys)
         values = {
             "endpoints": cluster.service_url.encode(),

@@ -147,6 +147,18 @@ async def test_a_running_pod_gets_the_successors_certificate_at_once() -> None:
     assert ANNOTATION_SECRET_VERSION in world.kube.find(PODS, NAMESPACE, "app")["metadata"]["annotations"]
 
 
+@pytest.mark.parametrize("name", ["root", "mail+cert-0123456789ab", "shop+cert-\x1b[2J01234567"])
+async def test_a_certificate_that_is_put_into_the_secret_chooses_no_user(name) -> None:
+    world = await with_user()
+    own, users = certificate_name(world), set(world.accounts.roles)
+    pair = issue(
+        make_authority("own", now_s=world.now_s, lifetime_s=10**7), name, now_s=world.now_s, lifetime_s=10**6
+    )
+    set_secret(world, "shop", {"tls.crt": pair.certificate.decode(), "tls.key": pair.key.decode()})
+    await turns(world, 2)
+    assert (certificate_name(world), set(world.accounts.roles)) == (own, users)
+
+
 async def test_a_certificate_of_the_last_release_stays_until_its_renewal() -> None:
     world = await with_user()
     authority = read_secret(world, "demo-client-ca")

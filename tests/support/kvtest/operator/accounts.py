@@ -15,7 +15,7 @@ from kvoperator.model import auth
 from kvoperator.model.common_metadata import CommonMetadata
 from kvoperator.model.names import ALLOW_USERS
 from kvoperator.model.quotas import QuotaRule, StoredQuotas
-from kvoperator.model.users import AWAITED_ROLE_PREFIX
+from kvoperator.model.users import AWAITED_ROLE_PREFIX, identity_of
 
 if TYPE_CHECKING:
     from kvtest.operator.world import World
@@ -242,7 +242,12 @@ def unmet_promise(world: "World") -> str:
     allowed.update(
         name for user in users for name in (user, f"{user}+next", f"{user}+next2", f"kvuser:{user}")
     )
-    allowed.update(certificate_name(world, user) for user in users)
+    for one in world.kube.all(USERS, NAMESPACE):
+        metadata = one["metadata"]
+        allowed |= {
+            certificate_name(world, metadata["name"]),
+            identity_of(one).certificate_user(metadata["uid"]),
+        }
     if left := {*accounts.roles, *accounts.permissions} - allowed:
         return f"{sorted(left)} have no KVUser"
     if not accounts.people.items() <= accounts.passwords.items():

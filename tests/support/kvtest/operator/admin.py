@@ -355,6 +355,8 @@ class Administrator:
         old, self._old_accounts = self._old_accounts, deepcopy(accounts)
         if old is None:
             return ""
+        for name in [name for name in accounts.roles if "+cert-" in name]:
+            del accounts.roles[name], accounts.passwords[name]  # no time had those of two KVUsers of one name
         accounts.passwords = old.passwords | accounts.passwords
         accounts.roles = old.roles | accounts.roles
         accounts.permissions = old.permissions | accounts.permissions
