@@ -6,6 +6,8 @@ means no upper bound, and anything else is the exclusive end.
 
 from dataclasses import dataclass
 
+from kvclient._bounds import NUL, bounds_from, bounds_of_prefix, prefix_end
+
 __all__ = [
     "KeyRange",
     "Keys",
@@ -18,8 +20,6 @@ __all__ = [
     "prefix",
     "prefix_end",
 ]
-
-_NUL = b"\x00"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,28 +57,19 @@ def as_text(key: bytes) -> str:
     return key.decode("utf-8", "surrogateescape")
 
 
-def prefix_end(key: bytes) -> bytes:
-    """Return the first key after all that begin with ``key``; NUL (no upper bound) if there is none."""
-    stripped = key.rstrip(b"\xff")
-    if not stripped:
-        return _NUL
-    return stripped[:-1] + bytes([stripped[-1] + 1])
-
-
 def prefix(key: str | bytes) -> KeyRange:
     """Return the range of all keys that begin with ``key``; all keys if it is empty."""
-    raw = as_bytes(key)
-    return KeyRange(raw, prefix_end(raw)) if raw else everything()
+    return KeyRange(*bounds_of_prefix(as_bytes(key)))
 
 
 def from_key(key: str | bytes) -> KeyRange:
     """Return the range of ``key`` and all keys after it, in byte order."""
-    return KeyRange(as_bytes(key) or _NUL, _NUL)
+    return KeyRange(*bounds_from(as_bytes(key)))
 
 
 def everything() -> KeyRange:
     """Every key."""
-    return KeyRange(_NUL, _NUL)
+    return KeyRange(NUL, NUL)
 
 
 def key_range(keys: Keys) -> KeyRange:

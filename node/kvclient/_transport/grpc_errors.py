@@ -15,6 +15,7 @@ __all__ = [
     "blames_endpoint",
     "connect_reason",
     "error_from_rpc",
+    "error_of_call",
     "is_dial_timeout",
     "may_be_starting",
     "missed_ping",
@@ -60,8 +61,11 @@ _UNKNOWN_OUTCOME_CODES: Final = frozenset(
 
 def error_from_rpc(error: RpcError, endpoint: str, *, is_write: bool = False) -> KvClientError:
     """Return the typed error for an error of grpc."""
-    code = StatusCode(error.code().value[0])
-    text = error.details() or code.name.lower().replace("_", " ")
+    return error_of_call(StatusCode(error.code().value[0]), error.details(), endpoint, is_write=is_write)
+
+
+def error_of_call(code: StatusCode, details: str | None, endpoint: str, *, is_write: bool) -> KvClientError:
+    text = details or code.name.lower().replace("_", " ")
     if code is StatusCode.UNAVAILABLE and text.startswith("failed to connect"):
         return ConnectionFailedError([(endpoint, connect_reason(text))])
     if code is StatusCode.DEADLINE_EXCEEDED and text == "Deadline Exceeded":

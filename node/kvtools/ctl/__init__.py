@@ -21,11 +21,12 @@ def main() -> None:
     if catches_interrupts:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     name = os.path.basename(sys.argv[0]).removesuffix(".exe")
-    # Try the fast path, which avoids the slow imports.  It returns None if the full command must run.
-    if "get" in sys.argv or (name == "etcdctl" and "health" in sys.argv):
-        from kvtools.ctl.probe import get, probe
+    # Try the quick way, which avoids the slow imports.  It returns None if the full command must run.
+    is_on_keys = not {"get", "put", "del"}.isdisjoint(sys.argv)
+    if is_on_keys or (name == "etcdctl" and "health" in sys.argv):
+        from kvtools.ctl.plain import on_keys, probe
 
-        if (status := (get if "get" in sys.argv else probe)(sys.argv[1:])) is not None:
+        if (status := (on_keys if is_on_keys else probe)(sys.argv[1:])) is not None:
             os._exit(status)
     from kvtools.ctl.children import turn_off_fork_handler
 

@@ -18,7 +18,7 @@ from kvtools.ctl.session import EXIT_BAD_FEATURE, CommandFailedError, Session, d
 from kvtools.ctl.values import HEX_ID, LEASE_ID, REVISION
 from kvtools.output.stdout import echo, flush
 
-__all__ = ["kvctl", "main", "run", "run_tree"]
+__all__ = ["exit_code_after", "kvctl", "main", "run", "run_tree"]
 
 # The same exit codes as etcdctl's, so that scripts keep working.
 EXIT_ERROR: Final = 1
@@ -138,17 +138,19 @@ def run_tree(tree: click.Group, name: str, args: Sequence[str], session: Session
         result = tree.main(args=list(args), prog_name=name, standalone_mode=False, obj=session)
         flush()
         return result if isinstance(result, int) else 0
-    except BrokenPipeError:
+    except (Exception, KeyboardInterrupt) as error:
+        return exit_code_after(error)
+
+
+def exit_code_after(error: Exception | KeyboardInterrupt) -> int:
+    """Print what has ended a command, and return the exit code."""
+    if isinstance(error, BrokenPipeError):
         # The reader, for example `head`, has closed the pipe.  Redirect stdout, so that flushing it at exit
         # doesn't fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return EXIT_ERROR
-    except (click.Abort, KeyboardInterrupt):
-        _quietly(flush)
-        return EXIT_INTERRUPTED
-    except Exception as error:
-        _quietly(flush)
-        return _report(error)
+    _quietly(flush)
+    return EXIT_INTERRUPTED if isinstance(error, click.Abort | KeyboardInterrupt) else _report(error)
 
 
 def _quietly(action: Callable[[], None]) -> None:

@@ -1,4 +1,4 @@
-"""get, put, del, compaction, and functions that build their requests, also for `txn`."""
+"""get, put, del and compaction."""
 
 import sys
 import time
@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import click
-from kvclient.keys import KeyRange, as_bytes, everything, from_key, prefix
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl.commands import KvctlCommand
+from kvtools.ctl.key_requests import SORT_TARGETS, delete_fields, put_fields, range_fields
 from kvtools.ctl.session import say, session
 from kvtools.ctl.values import LEASE_ID, REVISION, TIME, TTL
 from kvtools.output.go_text import quoted
@@ -19,30 +19,9 @@ from kvtools.output.stdout import echo
 if TYPE_CHECKING:
     from kvclient._services.client import Client
 
-__all__ = [
-    "compaction",
-    "delete",
-    "delete_request",
-    "get",
-    "key_range_of",
-    "put",
-    "put_request",
-    "range_request",
-]
+__all__ = ["compaction", "delete", "get", "put", "range_view"]
 
 _WARNING_S: Final = 2
-
-_ORDERS: Final = {
-    "ASCEND": rpc_pb2.RangeRequest.ASCEND,
-    "DESCEND": rpc_pb2.RangeRequest.DESCEND,
-}
-_TARGETS: Final = {
-    "KEY": rpc_pb2.RangeRequest.KEY,
-    "VERSION": rpc_pb2.RangeRequest.VERSION,
-    "CREATE": rpc_pb2.RangeRequest.CREATE,
-    "MODIFY": rpc_pb2.RangeRequest.MOD,
-    "VALUE": rpc_pb2.RangeRequest.VALUE,
-}
 
 
 @click.command("get", cls=KvctlCommand)
@@ -55,10 +34,10 @@ _TARGETS: Final = {
     "--at", type=TIME, help="Read the data as of this time, such as 14:02, or 10m for ten minutes ago."
 )
 @click.option("--limit", type=int, default=0, help="Maximum number of keys to return.  0 means all.")
-@click.option("--order", type=click.Choice(list(_ORDERS), case_sensitive=False), help="Sort order.")
+@click.option("--order", type=click.Choice(["ASCEND", "DESCEND"], case_sensitive=False), help="Sort order.")
 @click.option(
     "--sort-by",
-    type=click.Choice(list(_TARGETS), case_sensitive=False),
+    type=click.Choice(list(SORT_TARGETS), case_sensitive=False),
     help="Field to sort by.  [default: KEY]",
 )
 @click.option("--keys-only", is_flag=True, help="Print only the keys.")
@@ -86,7 +65,7 @@ def get(at: int | None, **params: Any) -> None:
     """Read KEY, or the keys from KEY up to but not including RANGE_END."""
     from kvclient import methods
 
-    request = range_request(params)
+    request = rpc_pb2.RangeRequest(**range_fields(params))
     if at is not None and request.revision:
         raise click.UsageError("--at and --rev can't be used together")
 
@@ -125,7 +104,7 @@ def put(**params: Any) -> None:
         value = sys.stdin.buffer.read()
         if not value:
             raise click.UsageError("put needs a value, as an argument or from standard input")
-    request = put_request(params, value=value)
+    request = rpc_pb2.PutRequest(**put_fields(params, value=value))
     response = session().run(
         lambda client: client.put(
             request.key,
@@ -156,7 +135,7 @@ def delete(**params: Any) -> None:
     """Delete KEY, or the keys from KEY up to but not including RANGE_END."""
     from kvclient import methods
 
-    request = delete_request(params)
+    request = rpc_pb2.DeleteRangeRequest(**delete_fields(params))
     if params["range_end"] is not None and not params["is_range"]:
         if not session().etcd_name:
             raise click.UsageError(
@@ -188,40 +167,6 @@ def _warn_and_wait(key: str, range_end: str) -> None:
     time.sleep(_WARNING_S)
 
 
-# -- requests ------------------------------------------------------------------
-
-
-def range_request(params: Mapping[str, Any]) -> rpc_pb2.RangeRequest:
-    """Return the request for the parameters of ``get``.
-
-    Raises:
-        click.UsageError: They contradict each other.
-    """
-    if params.get("at") is not None:
-        raise click.UsageError("a transaction can't look up the time for --at: use --rev")
-    if params["keys_only"] and params["count_only"]:
-        raise click.UsageError("--keys-only and --count-only can't be used together")
-    if params["print_value_only"] and params["keys_only"]:
-        raise click.UsageError("--print-value-only and --keys-only can't be used together")
-    keys = key_range_of(params)
-    order, target = params["order"] or "", params["sort_by"] or "KEY"
-    return rpc_pb2.RangeRequest(
-        key=keys.key,
-        range_end=keys.range_end,
-        limit=params["limit"],
-        revision=params["rev"],
-        sort_order=_ORDERS.get(order, rpc_pb2.RangeRequest.NONE),
-        sort_target=_TARGETS[target],
-        serializable=params["consistency"] == "s",
-        keys_only=params["keys_only"],
-        count_only=params["count_only"],
-        min_mod_revision=params["min_mod_rev"],
-        max_mod_revision=params["max_mod_rev"],
-        min_create_revision=params["min_create_rev"],
-        max_create_revision=params["max_create_rev"],
-    )
-
-
 def range_view(params: Mapping[str, Any]) -> RangeView:
     """Return which parts of the response to print for the parameters of ``get``."""
     return RangeView(
@@ -229,56 +174,3 @@ def range_view(params: Mapping[str, Any]) -> RangeView:
         count_only=params["count_only"],
         values_only=params["print_value_only"],
     )
-
-
-def put_request(params: Mapping[str, Any], *, value: bytes | None = None) -> rpc_pb2.PutRequest:
-    """Return the request for the parameters of ``put``; ``value`` is used if the argument is missing.
-
-    Raises:
-        click.UsageError: They contradict each other.
-    """
-    if params.get("ttl") is not None:
-        raise click.UsageError("a transaction can't grant the lease for --ttl: use `lease grant` and --lease")
-    if params["value"] is not None:
-        if params["ignore_value"]:
-            raise click.UsageError("VALUE can't be used with --ignore-value")
-        value = as_bytes(params["value"])
-    elif value is None and not params["ignore_value"]:
-        raise click.UsageError("put needs a key and a value")
-    if params["lease_id"] and params["ignore_lease"]:
-        raise click.UsageError("--lease and --ignore-lease can't be used together")
-    return rpc_pb2.PutRequest(
-        key=as_bytes(params["key"]),
-        value=value or b"",
-        lease=params["lease_id"],
-        prev_kv=params["prev_kv"],
-        ignore_value=params["ignore_value"],
-        ignore_lease=params["ignore_lease"],
-    )
-
-
-def delete_request(params: Mapping[str, Any]) -> rpc_pb2.DeleteRangeRequest:
-    """Return the request for the parameters of ``del``.
-
-    Raises:
-        click.UsageError: They contradict each other.
-    """
-    keys = key_range_of(params)
-    return rpc_pb2.DeleteRangeRequest(key=keys.key, range_end=keys.range_end, prev_kv=params["prev_kv"])
-
-
-def key_range_of(params: Mapping[str, Any]) -> KeyRange:
-    """Return the keys selected by ``key``, ``range_end``, ``prefix`` and ``from_key``.
-
-    Raises:
-        click.UsageError: They contradict each other.
-    """
-    if params["prefix"] and params["from_key"]:
-        raise click.UsageError("--prefix and --from-key can't be used together")
-    if params["range_end"] is not None and (params["prefix"] or params["from_key"]):
-        raise click.UsageError("RANGE_END can't be used with --prefix or --from-key")
-    if params["prefix"]:
-        return prefix(params["key"]) if params["key"] else everything()
-    if params["from_key"]:
-        return from_key(params["key"])
-    return KeyRange(as_bytes(params["key"]), as_bytes(params["range_end"] or ""))

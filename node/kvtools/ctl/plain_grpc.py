@@ -1,23 +1,67 @@
-"""Just enough of gRPC for `probe`: a few small calls, one after the other, on a blocking socket.
+"""Just enough of gRPC for `plain`: a few small calls, one after the other, on a blocking socket.
 
-Response headers and trailers are not decoded.  A server sends a message only if the call has succeeded.
+A server sends a message only if the call has succeeded.  So headers are decoded only after a failure.
 """
 
 import socket
 import time
 from io import BytesIO
 
-__all__ = ["PlainGrpc", "fields"]
+__all__ = ["PlainGrpc", "PlainMessage", "StatusError", "UnsentError"]
 
-# HTTP/2's frames and flags (RFC 9113).
+# HTTP/2's frames, flags and error codes (RFC 9113).
 _DATA, _HEADERS, _RESET, _SETTINGS, _GOAWAY = 0, 1, 3, 4, 7
 _END_STREAM = _ACK = 1
 _END_HEADERS = 4
+_REFUSED_STREAM = 7
 _MAX_FRAME_BYTES = 1 << 14
+
+#: The numbers of the fields of etcd's messages that the plain commands use.
+_NUMBERS = {
+    "KV/Range": {"key": 1, "range_end": 2, "limit": 3},
+    "KV/Put": {"key": 1, "value": 2},
+    "KV/DeleteRange": {"key": 1, "range_end": 2},
+    "Auth/Authenticate": {"name": 1, "password": 2},
+}
+
+
+class UnsentError(ValueError):
+    """The request is too large for this client, or the server hasn't accepted it."""
+
+
+class StatusError(ValueError):
+    """The server has answered with an error."""
+
+    def __init__(self, code: int, text: str) -> None:
+        self.code = code
+        self.text = text
+
+
+class PlainMessage:
+    """A serialized protobuf message.  Raises ValueError or IndexError."""
+
+    def __init__(self, data: bytes) -> None:
+        stream = BytesIO(data)
+        self._numbers: dict[int, int] = {}
+        self._strings: dict[int, list[bytes]] = {}
+        while stream.tell() < len(data):
+            (field, kind), number = divmod(_read_varint(stream), 8), _read_varint(stream)
+            if kind == 0:
+                self._numbers[field] = number
+            elif kind == 2:
+                self._strings.setdefault(field, []).append(stream.read(number))
+            else:
+                raise ValueError("a field of fixed size")
+
+    def number(self, field: int) -> int:
+        return self._numbers.get(field, 0)
+
+    def strings(self, field: int) -> list[bytes]:
+        return self._strings.get(field, [])
 
 
 class PlainGrpc:
-    """One connection.  Calls raise TimeoutError, another OSError, or ValueError if the server refuses."""
+    """One connection.  Calls raise TimeoutError, another OSError, or a ValueError."""
 
     def __init__(self, connection: socket.socket, scheme: str, authority: str, timeout_s: float) -> None:
         self._connection = connection
@@ -25,12 +69,20 @@ class PlainGrpc:
         self._authority = authority
         self._timeout_s = timeout_s
         self._stream = -1
+        self._header_blocks: list[bytes] = []
         self.token = b""
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + _frame(_SETTINGS, 0, 0))
 
-    def call(self, method: str, *values: bytes) -> bytes:
-        """Send a message whose fields 1, 2, ... are ``values``, and return the answer."""
+    def wait_for_server(self, timeout_s: float) -> None:
+        """Wait for its first frame.  The kernel also accepts connections for a member that is frozen."""
+        if self._next_frame(time.monotonic() + timeout_s)[0] != _SETTINGS:
+            raise ValueError("not HTTP/2")
+
+    def call(self, method: str, **fields: bytes | int | None) -> PlainMessage:
+        message = b"".join(_field(_NUMBERS[method][name], value) for name, value in fields.items() if value)
+        if len(message) + 5 > _MAX_FRAME_BYTES:
+            raise UnsentError
         self._stream += 2
         headers = {
             b":method": b"POST",
@@ -42,9 +94,6 @@ class PlainGrpc:
             b"token": self.token,
         }
         block = b"".join(b"\0" + _literal(name) + _literal(value) for name, value in headers.items() if value)
-        message = b"".join(
-            _varint(at << 3 | 2) + _varint(len(value)) + value for at, value in enumerate(values, 1)
-        )
         self._connection.sendall(
             _frame(_HEADERS, _END_HEADERS, self._stream, block)
             + _frame(_DATA, _END_STREAM, self._stream, len(message).to_bytes(5) + message)
@@ -52,25 +101,48 @@ class PlainGrpc:
         answer = self._answer(time.monotonic() + self._timeout_s)
         # A gRPC message begins with a compression flag (0 here) and a 4-byte length.
         if int.from_bytes(answer[:5]) != len(answer) - 5:
-            raise ValueError("the call has failed")
-        return answer[5:]
+            raise self._status()
+        return PlainMessage(answer[5:])
+
+    def close(self) -> None:
+        self._connection.close()
 
     def _answer(self, deadline_s: float) -> bytes:
         answer = b""
         while True:
-            head = self._read(9, deadline_s)
-            size = int.from_bytes(head[:3])
-            kind = head[3]
-            flags = head[4]
-            if size + len(answer) > _MAX_FRAME_BYTES or kind in (_RESET, _GOAWAY):
-                raise ValueError("an unusual answer")
-            body = self._read(size, deadline_s)
-            if kind == _SETTINGS and not flags & _ACK:
-                self._connection.sendall(_frame(_SETTINGS, _ACK, 0))
-            elif kind == _DATA:
+            kind, flags, body = self._next_frame(deadline_s)
+            number = int.from_bytes(body[:4])  # an error code, or the last stream that the server will serve
+            if (kind == _RESET and number == _REFUSED_STREAM) or (kind == _GOAWAY and number < self._stream):
+                raise UnsentError
+            if kind == _RESET or len(answer) + len(body) > _MAX_FRAME_BYTES:
+                raise ValueError("the call was cancelled")
+            if kind == _DATA:
                 answer += body
+            elif kind == _HEADERS:
+                self._header_blocks.append(body)
             if kind in (_DATA, _HEADERS) and flags & _END_STREAM:
                 return answer
+
+    def _status(self) -> ValueError:
+        from urllib.parse import unquote
+
+        import hpack
+
+        decoder = hpack.Decoder()  # A block may refer to all earlier ones.
+        try:
+            trailers = [dict(decoder.decode(block, raw=True)) for block in self._header_blocks][-1]
+            return StatusError(int(trailers[b"grpc-status"]), unquote(trailers.get(b"grpc-message", b"")))
+        except (hpack.HPACKError, LookupError):
+            return ValueError("the answer is not gRPC")
+
+    def _next_frame(self, deadline_s: float) -> tuple[int, int, bytes]:
+        head = self._read(9, deadline_s)
+        size, kind, flags = int.from_bytes(head[:3]), head[3], head[4]
+        if size > _MAX_FRAME_BYTES:
+            raise ValueError("the answer is not gRPC")
+        if kind == _SETTINGS and not flags & _ACK:
+            self._connection.sendall(_frame(_SETTINGS, _ACK, 0))
+        return kind, flags, self._read(size, deadline_s)
 
     def _read(self, size: int, deadline_s: float) -> bytes:
         data = b""
@@ -79,23 +151,15 @@ class PlainGrpc:
                 raise TimeoutError
             self._connection.settimeout(left_s)
             if not (piece := self._connection.recv(size - len(data))):
-                raise ConnectionResetError
+                raise ConnectionResetError("Socket closed")
             data += piece
         return data
 
 
-def fields(message: bytes, number: int) -> list[bytes]:
-    """Return the values of a length-delimited protobuf field.  Raises ValueError or IndexError."""
-    stream = BytesIO(message)
-    found = []
-    while stream.tell() < len(message):
-        (field, kind), size = divmod(_read_varint(stream), 8), _read_varint(stream)
-        if kind not in (0, 2):
-            raise ValueError("a field of fixed size")
-        value = stream.read(size if kind else 0)
-        if field == number:
-            found.append(value)
-    return found
+def _field(number: int, value: bytes | int) -> bytes:
+    if isinstance(value, int):
+        return _varint(number << 3) + _varint(value)
+    return _varint(number << 3 | 2) + _varint(len(value)) + value
 
 
 def _frame(kind: int, flags: int, stream: int, body: bytes = b"") -> bytes:

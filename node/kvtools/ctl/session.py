@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import click
 from kvclient._transport.endpoints import DEFAULT_ENDPOINT, parse_endpoint, refuse_logins
 
-from kvtools.ctl.event_loop import runner
 from kvtools.output.stdout import echo
 
 if TYPE_CHECKING:
@@ -233,18 +232,24 @@ class Session:
 
     def run(self, work: "Callable[[Client], Awaitable[T]]") -> T:
         """Run ``work`` with a client, and close the client afterwards."""
+        from kvtools.ctl.event_loop import runner
+
         if self.is_debug:
             self._log_everything()
         else:
             # kvctl reports errors itself, so grpc must not log them as well.
             os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-        async def with_client() -> T:
+        # Not the task's result: before Python 3.11.8 and 3.12.2, the runner calls `repr` on that.
+        results: list[T] = []
+
+        async def with_client() -> None:
             async with self.client() as client:
-                return await work(client)
+                results.append(await work(client))
 
         with runner() as loop:
-            return loop.run(with_client())
+            loop.run(with_client())
+        return results[0]
 
     def _log_everything(self) -> None:
         import logging

@@ -15,6 +15,7 @@ from kvclient.txn import Sign, compare_create, compare_lease, compare_mod, compa
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl import kv
+from kvtools.ctl.key_requests import delete_fields, put_fields, range_fields
 from kvtools.ctl.unused import check_global_options
 from kvtools.ctl.values import BLANKS, split_words, unquote
 from kvtools.output.printer import RangeView
@@ -98,12 +99,15 @@ def parse_operation(line: str) -> Operation:
         params = ctx.params
         match name:
             case "get":
-                op = rpc_pb2.RequestOp(request_range=kv.range_request(params))
+                op = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(**range_fields(params)))
                 return Operation(op, kv.range_view(params))
             case "put":
-                return Operation(rpc_pb2.RequestOp(request_put=kv.put_request(params)), RangeView())
+                op = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(**put_fields(params)))
+                return Operation(op, RangeView())
             case _:
-                op = rpc_pb2.RequestOp(request_delete_range=kv.delete_request(params))
+                op = rpc_pb2.RequestOp(
+                    request_delete_range=rpc_pb2.DeleteRangeRequest(**delete_fields(params))
+                )
                 return Operation(op, RangeView())
     except click.UsageError as error:
         raise ValueError(f"{error.format_message()} (in {line!r})") from None

@@ -16,7 +16,7 @@ from kvclient.keys import KeyRange
 from kvnode.pb import kv_pb2
 
 from kvtools.ctl.commands import KvctlCommand
-from kvtools.ctl.kv import key_range_of
+from kvtools.ctl.key_requests import key_fields
 from kvtools.ctl.session import CommandFailedError, say, session, warn
 from kvtools.ctl.unused import check_global_options, warn_of_options
 from kvtools.ctl.user_commands import commands_end_first, running
@@ -124,7 +124,7 @@ def _watch_specs(
         raise click.UsageError("--since and --rev can't be used together")
     return [
         _WatchSpec(
-            keys=key_range_of({**selection, "from_key": False}),
+            keys=KeyRange(**key_fields(selection)),
             start_revision=params["rev"],
             since_s=None if since_ms is None else max(since_ms, 0) / 1000,
             prev_kv=params["prev_kv"],

@@ -1,6 +1,6 @@
 """Prints one line ``"Name" : value`` per field, like etcdctl's ``-w fields``."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from kvclient._services.watch import WatchBatch
@@ -22,7 +22,7 @@ from kvtools.output.printer import (
     SnapshotFileStatus,
     TxnViews,
 )
-from kvtools.output.stdout import write_line
+from kvtools.output.stdout import write_line, write_lines
 
 if TYPE_CHECKING:
     from kvtools.output.printer import AnyResponse
@@ -44,20 +44,18 @@ class FieldsPrinter(Printer):
     def put(self, response: rpc_pb2.PutResponse) -> None:
         self._header(response.header)
         if response.HasField("prev_kv"):
-            self._kv(response.prev_kv, "Prev")
+            self._pairs([response.prev_kv], "Prev")
 
     def range(self, response: rpc_pb2.RangeResponse, view: RangeView) -> None:
         self._header(response.header)
-        for kv in response.kvs:
-            self._kv(kv)
+        self._pairs(response.kvs)
         _field("More", response.more)
         _field("Count", response.count)
 
     def delete(self, response: rpc_pb2.DeleteRangeResponse) -> None:
         self._header(response.header)
         _field("Deleted", response.deleted)
-        for kv in response.prev_kvs:
-            self._kv(kv, "Prev")
+        self._pairs(response.prev_kvs, "Prev")
 
     def txn(self, response: rpc_pb2.TxnResponse, views: TxnViews) -> None:
         self._header(response.header)
@@ -71,8 +69,8 @@ class FieldsPrinter(Printer):
         for event in batch.events:
             write_line(f'"Type" : {kv_pb2.Event.EventType.Name(event.type)}')
             if event.HasField("prev_kv"):
-                self._kv(event.prev_kv, "Prev")
-            self._kv(event.kv)
+                self._pairs([event.prev_kv], "Prev")
+            self._pairs([event.kv])
 
     def lease_granted(self, response: rpc_pb2.LeaseGrantResponse | rpc_pb2.LeaseKeepAliveResponse) -> None:
         self._header(response.header)
@@ -218,15 +216,23 @@ class FieldsPrinter(Printer):
         write_line(f'"{name}" : {number:x}' if self._is_hex else f'"{name}" : {number}')
 
     def _lease_id(self, name: str, number: int) -> None:
-        write_line(f'"{name}" : {number:016x}' if self._is_hex else f'"{name}" : {number}')
+        write_line(f'"{name}" : {self._lease_text(number)}')
 
-    def _kv(self, kv: kv_pb2.KeyValue, prefix: str = "") -> None:
-        _field(f"{prefix}Key", kv.key)
-        _field(f"{prefix}CreateRevision", kv.create_revision)
-        _field(f"{prefix}ModRevision", kv.mod_revision)
-        _field(f"{prefix}Version", kv.version)
-        _field(f"{prefix}Value", kv.value)
-        self._lease_id(f"{prefix}Lease", kv.lease)
+    def _lease_text(self, number: int) -> str:
+        return f"{number:016x}" if self._is_hex else str(number)
+
+    def _pairs(self, pairs: Iterable[kv_pb2.KeyValue], prefix: str = "") -> None:
+        write_lines(
+            (
+                f'"{prefix}Key" : {quoted(pair.key)}\n'
+                f'"{prefix}CreateRevision" : {pair.create_revision}\n'
+                f'"{prefix}ModRevision" : {pair.mod_revision}\n'
+                f'"{prefix}Version" : {pair.version}\n'
+                f'"{prefix}Value" : {quoted(pair.value)}\n'
+                f'"{prefix}Lease" : {self._lease_text(pair.lease)}'
+            ).encode()
+            for pair in pairs
+        )
 
     def _member(self, member: rpc_pb2.Member) -> None:
         self._id("ID", member.ID)

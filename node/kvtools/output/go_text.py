@@ -2,29 +2,29 @@
 
 __all__ = ["duration", "hex_escaped", "quoted", "size"]
 
-_ESCAPES = {
-    "\a": "\\a",
-    "\b": "\\b",
-    "\f": "\\f",
-    "\n": "\\n",
-    "\r": "\\r",
-    "\t": "\\t",
-    "\v": "\\v",
-    '"': '\\"',
-    "\\": "\\\\",
-}
+
+class _Escapes(dict[int, str]):
+    """A table for ``str.translate``, which learns each character when it first occurs."""
+
+    def __missing__(self, number: int) -> str:
+        self[number] = _escaped(number)
+        return self[number]
+
+
+_ESCAPES = _Escapes(
+    {ord(plain): f"\\{letter}" for plain, letter in zip('\a\b\f\n\r\t\v"\\', 'abfnrtv"\\', strict=True)}
+)
 
 
 def quoted(data: bytes | str) -> str:
     """Return a Go string literal: printable text unchanged, all other bytes escaped."""
     text = data if isinstance(data, str) else data.decode("utf-8", "surrogateescape")
-    return '"' + "".join(_escaped(character) for character in text) + '"'
+    is_plain = text.isprintable() and '"' not in text and "\\" not in text
+    return f'"{text if is_plain else text.translate(_ESCAPES)}"'
 
 
-def _escaped(character: str) -> str:
-    if character in _ESCAPES:
-        return _ESCAPES[character]
-    number = ord(character)
+def _escaped(number: int) -> str:
+    character = chr(number)
     if 0xDC80 <= number <= 0xDCFF:  # a byte that is not UTF-8, in surrogateescape's form
         return f"\\x{number - 0xDC00:02x}"
     if character.isprintable():
@@ -68,4 +68,4 @@ def size(count_bytes: int) -> str:
 
 def hex_escaped(data: bytes) -> str:
     """Return every byte in the form ``\\x6b``."""
-    return "".join(f"\\x{byte:02x}" for byte in data)
+    return "\\x" + data.hex(" ").replace(" ", "\\x") if data else ""

@@ -3,10 +3,9 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from kvclient._services.watch import WatchBatch
 from kvnode.pb import kv_pb2, rpc_pb2
 
-from kvtools.output.go_text import duration, hex_escaped, quoted, size
+from kvtools.output.go_text import duration, quoted, size
 from kvtools.output.printer import (
     AnswerView,
     ClusterState,
@@ -23,42 +22,29 @@ from kvtools.output.printer import (
     SnapshotFileStatus,
     TxnViews,
 )
-from kvtools.output.stdout import echo, flush, write_bytes, write_line
+from kvtools.output.simple_keys import SimpleKeys
+from kvtools.output.stdout import echo, flush, write_line, write_lines
 
 if TYPE_CHECKING:
+    from kvclient._services.watch import WatchBatch
+
     from kvtools.output.printer import AnyResponse
 
 __all__ = ["SimplePrinter", "member_row", "state_row", "status_row", "unused_percent"]
 
 
-class SimplePrinter(Printer):
+class SimplePrinter(SimpleKeys, Printer):
     """Prints plain lines, with keys and values unchanged, or in hexadecimal if ``is_hex``."""
-
-    def __init__(self, *, is_hex: bool = False) -> None:
-        self._is_hex = is_hex
 
     def answer(self, response: "AnyResponse", view: AnswerView) -> None:
         if view.text:
             write_line(view.text)
 
-    def put(self, response: rpc_pb2.PutResponse) -> None:
-        write_line("OK")
-        if response.HasField("prev_kv"):
-            self._write_kv(response.prev_kv)
-
     def range(self, response: rpc_pb2.RangeResponse, view: RangeView) -> None:
         if view.count_only:
             write_line(str(response.count))
-            return
-        for kv in response.kvs:
-            if not view.values_only:
-                self._write_bytes(kv.key)
-            self._write_bytes(kv.value)
-
-    def delete(self, response: rpc_pb2.DeleteRangeResponse) -> None:
-        write_line(str(response.deleted))
-        for kv in response.prev_kvs:
-            self._write_kv(kv)
+        else:
+            self.pairs(response.kvs, values_only=view.values_only)
 
     def txn(self, response: rpc_pb2.TxnResponse, views: TxnViews) -> None:
         write_line("SUCCESS" if response.succeeded else "FAILURE")
@@ -67,14 +53,10 @@ class SimplePrinter(Printer):
     def before_txn_response(self) -> None:
         write_line("")
 
-    def watch(self, batch: WatchBatch) -> None:
+    def watch(self, batch: "WatchBatch") -> None:
         if batch.is_progress and not batch.response.canceled:
             write_line(f"progress notify: {batch.revision}")
-        for event in batch.events:
-            write_line(kv_pb2.Event.EventType.Name(event.type))
-            if event.HasField("prev_kv"):
-                self._write_kv(event.prev_kv)
-            self._write_kv(event.kv)
+        write_lines(map(self._event_lines, batch.events))
 
     def lease_granted(self, response: rpc_pb2.LeaseGrantResponse) -> None:
         write_line(f"lease {response.ID:016x} granted with TTL({response.TTL}s)")
@@ -184,12 +166,9 @@ class SimplePrinter(Printer):
 
     # -- private ---------------------------------------------------------------
 
-    def _write_kv(self, kv: kv_pb2.KeyValue) -> None:
-        self._write_bytes(kv.key)
-        self._write_bytes(kv.value)
-
-    def _write_bytes(self, data: bytes) -> None:
-        write_bytes(hex_escaped(data).encode() if self._is_hex else data)
+    def _event_lines(self, event: kv_pb2.Event) -> bytes:
+        pairs = (event.prev_kv, event.kv) if event.HasField("prev_kv") else (event.kv,)
+        return b"\n".join([kv_pb2.Event.EventType.Name(event.type).encode(), *map(self._lines, pairs)])
 
 
 def member_row(member: rpc_pb2.Member) -> list[str]:

@@ -4,13 +4,31 @@ A terminal would obey escape sequences that somebody has stored in a key, a valu
 escaped on a terminal.  Pipes and files get the exact bytes.
 """
 
+from __future__ import annotations
+
 import re
 import sys
+from itertools import islice
 
-__all__ = ["echo", "flush", "for_stderr", "is_terminal", "visible", "write_bytes", "write_line", "write_raw"]
+TYPE_CHECKING = False  # see `kvtools.ctl.key_requests`
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+__all__ = [
+    "echo",
+    "flush",
+    "for_stderr",
+    "is_terminal",
+    "visible",
+    "write_bytes",
+    "write_line",
+    "write_lines",
+    "write_raw",
+]
 
 # Control characters except for tabs and line breaks, and bytes that aren't UTF-8.
-_UNSAFE = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x80-\x9f\udc80-\udcff]|\r(?!\n)")
+_UNSAFE = r"[\x00-\x08\x0b\x0c\x0e-\x1f\x80-\x9f\udc80-\udcff]|\r(?!\n)"
+_LINES_PER_WRITE = 128
 
 
 def echo(text: str = "", *, err: bool = False, nl: bool = True) -> None:
@@ -30,6 +48,13 @@ def write_bytes(data: bytes) -> None:
     write_raw(data + b"\n")
 
 
+def write_lines(lines: Iterable[bytes]) -> None:
+    """Like `write_bytes` for each line, but faster: each write asks the kernel whether this is a terminal."""
+    rest = iter(lines)
+    while batch := list(islice(rest, _LINES_PER_WRITE)):
+        write_bytes(b"\n".join(batch))
+
+
 def write_raw(data: bytes) -> None:
     """Write bytes without a line break."""
     if is_terminal():
@@ -39,7 +64,7 @@ def write_raw(data: bytes) -> None:
 
 def visible(text: str) -> str:
     """Return ``text`` with escapes such as ``\\x1b`` for the characters that a terminal would obey."""
-    return _UNSAFE.sub(_escaped, text)
+    return re.sub(_UNSAFE, _escaped, text)
 
 
 def for_stderr(text: str) -> str:

@@ -19,7 +19,7 @@ from kvtest.processes import ClusterProcesses
 from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S, wait_until
 from kvtools.ctl.app import run
-from kvtools.ctl.probe import get, probe
+from kvtools.ctl.plain import probe
 from kvtools.offline import snapshot_file_status
 
 PATIENT = f"--dial-timeout={DEADLINE_S:g}s", f"--command-timeout={DEADLINE_S:g}s"
@@ -328,28 +328,6 @@ def test_a_probe_confirms_neither_an_alarm_nor_silence(single, kvctl):
             probe([f"--endpoints=127.0.0.1:{silent.getsockname()[1]}", "--command-timeout=1ms", *check[-2:]])
             == 1
         )
-
-
-def test_the_shortcut_for_get_prints_what_the_full_command_does(
-    single, kvctl, space, capsysbinary, monkeypatch
-):
-    monkeypatch.setattr("kvtools.ctl.probe._GET_TIMEOUTS", {"command-timeout": f"{DEADLINE_S}s"})
-    command = ["--endpoints", single.endpoints[0], "get"]
-    with Client(single.endpoints) as kv:
-        for name, value in {"empty": "", "ü": b"\xff\n", "large": bytes(20_000)}.items():
-            kv.put(space + name, value, ttl_s=600)
-    for name in "missing", "empty", "ü":
-        for arguments in [space + name], [space + name, "--print-value-only"]:
-            assert get([*command, *arguments]) == 0
-            assert capsysbinary.readouterr().out == kvctl("get", *arguments).stdout
-    for arguments in [space + "large"], [""], [], ["a", "b"], ["a", "--prefix"], ["a", "-w", "json"]:
-        assert (get([*command, *arguments]), capsysbinary.readouterr().out) == (None, b"")
-
-
-def test_a_probe_imports_no_large_library():
-    code = "import sys, kvtools.ctl.probe; print(*sys.modules)"
-    modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert not {"asyncio", "click", "grpc", "kvnode"} & set(modules)
 
 
 @pytest.mark.outside

@@ -1,0 +1,112 @@
+"""Reads the simplest command lines without click, and connects as their options say; see `plain`."""
+
+import os
+import socket
+
+from kvtools.ctl.plain_grpc import PlainGrpc
+
+__all__ = ["CONNECTION_OPTIONS", "Options", "connect", "endpoints_of", "parsed", "seconds"]
+
+CONNECTION_OPTIONS = ("endpoints", "cacert", "cert", "key", "dial-timeout", "command-timeout")
+_TLS_FILES = frozenset({"cacert", "cert", "key"})
+_GLOBAL_FLAGS = ("insecure-skip-tls-verify",)
+
+Options = dict[str, str]
+
+
+def parsed(
+    arguments: list[str], value_options: tuple[str, ...], flags: tuple[str, ...]
+) -> tuple[list[str], Options]:
+    """Return the positional arguments and the options, including those from the environment.
+
+    Raise ValueError or IndexError for an option that is in neither ``value_options`` nor ``flags``.
+    """
+    given: Options = {}
+    words: list[str] = []
+    rest = list(arguments)
+    while rest:
+        name, has_value, value = (argument := rest.pop(0)).partition("=")
+        name = "write-out" if name == "-w" else name.removeprefix("--")
+        if not argument.startswith("-"):
+            words.append(argument)
+        elif name in given or (name in flags and name not in _GLOBAL_FLAGS and not words):
+            raise ValueError("a repeated or misplaced option")
+        else:
+            given[name] = value if has_value else "true" if name in flags else rest.pop(0)
+    inherited = {
+        name.removeprefix(start).lower().replace("_", "-"): value
+        for start in ("ETCDCTL_", "KVCTL_")
+        for name, value in os.environ.items()
+        if name.startswith(start) and value and name != "ETCDCTL_API" and name.isupper()
+    }
+    options = inherited | given
+    if (
+        options.keys() - {*value_options, *flags}
+        or inherited.keys() - {*value_options, *_GLOBAL_FLAGS}  # A command's own flags have no variables.
+        or any(options.get(name, "true") not in ("true", "false") for name in flags)
+        or options.get("write-out", "simple") not in ("simple", "json")
+        or os.environ.get("KVCLUSTER_CREDENTIALS")
+        or os.path.isdir("/etc/kvcluster/client")
+    ):
+        raise ValueError("not a plain command")
+    return words, options
+
+
+def endpoints_of(options: Options) -> list[str]:
+    """Raise ValueError if an endpoint is unusual, or gets no TLS although there are files for it."""
+    endpoints = options.get("endpoints", "127.0.0.1:2379").split(",")
+    if "http" in {_parts(endpoint)[0] for endpoint in endpoints} and options.keys() & _TLS_FILES:
+        raise ValueError("files for TLS are unused")
+    return endpoints
+
+
+def connect(endpoint: str, options: Options, dial_timeout_s: float, timeout_s: float) -> PlainGrpc:
+    scheme, authority, host, port = _parts(endpoint)
+    has_tls = options.keys() & _TLS_FILES or options.get("insecure-skip-tls-verify") == "true"
+    scheme = scheme or ("https" if has_tls else "http")
+    # For a name that isn't bytes, Python would first import the codec for IDNA.
+    connection = socket.create_connection((host.encode(), port), dial_timeout_s)  # type: ignore[arg-type]
+    try:
+        if scheme == "https":
+            connection = _secured(connection, host, options)
+        return PlainGrpc(connection, scheme, authority, timeout_s)
+    except BaseException:
+        connection.close()
+        raise
+
+
+def seconds(options: Options, name: str, default_s: float) -> float:
+    if (text := options.get(name)) is None:
+        return default_s
+    found_s = int(text[:-2]) / 1000 if text.endswith("ms") else float(text.removesuffix("s"))
+    if not 0 < found_s < 1e6:
+        raise ValueError("an unusual timeout")
+    return found_s
+
+
+def _parts(endpoint: str) -> tuple[str, str, str, int]:
+    scheme, _, authority = endpoint.removesuffix("/").rpartition("://")
+    host, _, port = authority.rpartition(":")
+    is_bracketed = host.startswith("[") and host.endswith("]")
+    host = host[1:-1] if is_bracketed else host
+    letters = host.translate(dict.fromkeys(b":" if is_bracketed else b"._-"))
+    if not (scheme in ("", "http", "https") and authority.isascii() and letters.isalnum() and port.isdigit()):
+        raise ValueError("an unusual endpoint")
+    if not 0 < int(port) <= 0xFFFF:
+        raise ValueError("no port")
+    return scheme, authority, host, int(port)
+
+
+def _secured(plain: socket.socket, host: str, options: Options) -> socket.socket:
+    import ssl
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.set_alpn_protocols(["h2"])
+    if options.get("insecure-skip-tls-verify") == "true":
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    else:
+        context.load_verify_locations(options["cacert"])
+    if options.keys() & {"cert", "key"}:
+        context.load_cert_chain(options["cert"], options["key"], password=b"")
+    return context.wrap_socket(plain, server_hostname=host)

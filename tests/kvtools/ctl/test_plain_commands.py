@@ -1,0 +1,148 @@
+"""The quick way of get, put and del does what the full commands do, and never sends a write twice."""
+
+import socket
+import subprocess
+import sys
+import threading
+
+import hpack
+import pytest
+from kvclient.sync import Client
+from kvtest.commands import call_kvctl
+from kvtest.processes import ClusterProcesses
+from kvtest.waiting import DEADLINE_S
+from kvtools.ctl import plain
+from kvtools.ctl.plain_grpc import _frame
+
+PATIENT = f"--dial-timeout={DEADLINE_S:g}s", f"--command-timeout={DEADLINE_S:g}s"
+UNKNOWN = b"; the request may still have been applied\n"
+
+
+@pytest.fixture
+def quick(single, capsysbinary, monkeypatch):
+    """Returns the exit status and both outputs."""
+    monkeypatch.setattr(plain, "_QUICK_S", DEADLINE_S)
+
+    def run(*arguments, endpoint=single.endpoints[0], timeouts=PATIENT):
+        status = plain.on_keys(["--endpoints", endpoint, *timeouts, *arguments])
+        return status, *capsysbinary.readouterr()
+
+    return run
+
+
+@pytest.fixture
+def kv(single):
+    with Client(single.endpoints, timeout_s=DEADLINE_S) as client:
+        yield client
+
+
+def test_get(quick, kv, kvctl, space):
+    for name, value in {"a/empty": "", "a/ü": b"\xff\n", "large": bytes(20_000)}.items():
+        kv.put(space + name, value, ttl_s=600)
+    for name in "missing", "a/empty", "a/ü", "a/":
+        for flags in [], ["--print-value-only"], ["--prefix"], ["--prefix=false"]:
+            assert quick("get", space + name, *flags) == (0, kvctl("get", space + name, *flags).stdout, b"")
+    for number in range(101):
+        kv.put(f"{space}many/{number}", "")
+    others = [space + "large"], [space + "many", "--prefix"], [""], [], ["a", "b"], ["a", "-w", "json"]
+    for arguments in others:
+        assert quick("get", *arguments) == (None, b"", b"")
+
+
+def test_put_and_del(quick, kv, space):
+    for name, value in {"a/1": "", "a/\udcff": "get", "a0": "ü\udcfe"}.items():
+        assert quick("put", space + name, value) == (0, b"OK\n", b"")
+        assert kv.get(space + name).value == value.encode("utf-8", "surrogateescape")
+    assert quick("del", space + "a/") == (0, b"0\n", b"")
+    assert quick("del", space + "a/", "--prefix") == (0, b"2\n", b"")
+    assert kv.get_keys(space) == [space + "a0"]
+
+
+def test_other_forms_change_nothing(quick, kv, space, monkeypatch):
+    revision = kv.put(key := space + "key", "value")
+    for arguments in (
+        ["put", key],
+        ["put", key, "-5"],
+        ["put", key, "x" * 20_000],
+        ["put", key, "x", "--prefix"],
+        ["put", "", "refused"],
+        ["del", space, key + "z"],
+        ["--prefix", "del", space],
+        ["del", key, "--user=root:x"],
+        ["lease", "del", key],
+    ):
+        assert quick(*arguments) == (None, b"", b"")
+    monkeypatch.setenv("KVCTL_PREFIX", "true")  # The full command has no such variable.
+    assert quick("del", space) == (None, b"", b"")
+    assert kv.get(key).mod_revision == revision
+
+
+def test_a_refused_write_gets_the_full_commands_advice(quick, tmp_path):
+    with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as cluster:
+        for line in "user add root:x", "user grant-role root root", "auth enable":
+            assert call_kvctl(cluster.endpoints, *PATIENT, *line.split()).code == 0
+        assert quick("put", "a", "b", endpoint=cluster.endpoints[0]) == (None, b"", b"")
+
+
+def test_a_frozen_member_gets_no_write(quick):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        endpoint = f"127.0.0.1:{silent.getsockname()[1]}"
+        assert quick("put", "a", "b", endpoint=endpoint, timeouts=["--dial-timeout=50ms"])[0] is None
+        with silent.accept()[0] as connection:
+            assert b"KV/Put" not in connection.makefile("rb").read()
+
+
+def status(code, text):
+    return _frame(
+        1, 5, 1, hpack.Encoder().encode({":status": "200", "grpc-status": code, "grpc-message": text})
+    )
+
+
+@pytest.mark.parametrize(
+    ("answer", "error"),
+    [
+        (status("14", "etcdserver: request timed%20out"), "etcdserver: request timed out"),
+        (status("14", "etcdserver: no leader"), None),
+        (_frame(7, 0, 0, bytes(8)), None),  # GOAWAY: no stream was begun
+        (_frame(3, 0, 1, (7).to_bytes(4)), None),  # REFUSED_STREAM
+        (_frame(7, 0, 0, (2**31 - 1).to_bytes(4) + bytes(4)), "Socket closed"),
+        (b"", "Socket closed"),
+        (None, "no answer within the timeout"),
+    ],
+)
+def test_a_write_is_repeated_only_if_it_was_refused(quick, answer, error):
+    def serve():
+        with server.accept()[0] as connection:
+            connection.sendall(_frame(4, 0, 0))
+            received = b""
+            while b"value" not in received:
+                received += connection.recv(1000)
+            if answer is not None:
+                connection.sendall(answer)
+                connection.shutdown(socket.SHUT_WR)
+            connection.makefile("rb").read()
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        (thread := threading.Thread(target=serve)).start()
+        endpoint = f"127.0.0.1:{server.getsockname()[1]}"
+        timeouts = PATIENT if answer is not None else [PATIENT[0], "--command-timeout=50ms"]
+        result = quick("put", "key", "value", endpoint=endpoint, timeouts=timeouts)
+        thread.join()
+    assert result == (
+        (1, b"", f"Error: {error} (endpoint {endpoint})".encode() + UNKNOWN) if error else (None, b"", b"")
+    )
+
+
+@pytest.mark.parametrize(
+    ("modules", "avoided"),
+    [
+        ("kvtools.ctl.plain", {"asyncio", "click", "dataclasses", "grpc", "kvnode"}),
+        (
+            "kvtools.ctl.app, kvtools.ctl.snapshot, kvtools.offline, kvtools.output.simple",
+            {"asyncio", "grpc"},
+        ),
+    ],
+)
+def test_short_commands_import_no_large_library(modules, avoided):
+    code = f"import sys, {modules}; print(*sys.modules)"
+    assert not avoided & set(subprocess.check_output([sys.executable, "-c", code], text=True).split())
