@@ -77,6 +77,12 @@ class State(Mapping[str, Record]):
         state._write(writes)
         return state
 
+    def _load(self, names: Iterable[str], records: Iterable[Record]) -> None:
+        """Add records in place.  Only for a new state, which nobody has seen yet."""
+        buckets = self._buckets = [bucket or {} for bucket in self._buckets]  # the empty one is shared
+        for name, record in zip(names, records, strict=True):
+            buckets[hash(name) % _BUCKETS][name] = record
+
     def _differs_from(self, earlier: "State | None") -> bool:
         return earlier is None or self.is_stale != earlier.is_stale or self._buckets != earlier._buckets
 

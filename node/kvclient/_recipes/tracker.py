@@ -8,7 +8,7 @@ no such check succeeds for ``stale_after_s``, the state is marked as stale.
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby
 from typing import Final
@@ -18,7 +18,7 @@ from kvnode.pb import kv_pb2
 from kvnode.status import StatusCode
 
 from kvclient._base.arguments import check_seconds
-from kvclient._base.receipt_keys import is_hidden_receipt
+from kvclient._base.receipt_keys import RECEIPTS, is_hidden_receipt
 from kvclient._base.tasks import first_of, in_background
 from kvclient._recipes.one_stream import OneStream
 from kvclient._recipes.state import State
@@ -27,7 +27,7 @@ from kvclient._services.watch import WatchBatch, Watcher
 from kvclient._transport.retry import is_temporary
 from kvclient.errors import ClientClosedError, CompactedError, KvClientError, as_client_error, without_frames
 from kvclient.keys import KeyRange, as_bytes, as_text, prefix
-from kvclient.records import Record
+from kvclient.records import Record, records_of
 
 __all__ = ["STALE_AFTER_S", "Tracker"]
 
@@ -42,6 +42,8 @@ _PROGRESS_RETRY_S: Final = 0.25
 _FIRST_PAGE_KEYS: Final = 64
 _MAX_PAGE_KEYS: Final = 2000
 _PAGE_BYTES: Final = 4 << 20
+# Other tasks run after this many keys of a page.
+_CONVERTED_KEYS: Final = 250
 # `history` returns at most this many states.
 _MAX_HISTORY: Final = 1000
 
@@ -231,21 +233,29 @@ class Tracker:
             await first_of(follow(), read_and_check())
 
     async def _read(self, revision: int = 0) -> State:
-        state = State(None, revision)
-        rest = self._keys
         limit = _FIRST_PAGE_KEYS
-        while True:
-            page = await self._client.range(rest, limit=limit, revision=state.revision)
-            records = (
-                (self._name_of(pair), Record.from_message(pair))
-                for pair in page.kvs
-                if self._is_visible(pair)
-            )
-            state = state._after(records, state.revision or page.header.revision, False)
-            if not page.more:
-                return state
-            rest = KeyRange(page.kvs[-1].key + b"\0", rest.range_end)
+        page = await self._client.range(self._keys, limit=limit, revision=revision)
+        state = State(None, revision or page.header.revision)
+        while page.more:
+            rest = KeyRange(page.kvs[-1].key + b"\0", self._keys.range_end)
             limit = min(4 * limit, _MAX_PAGE_KEYS, limit * _PAGE_BYTES // page.ByteSize() + 1)
+            # The member reads the next page while this one is converted.
+            following = in_background(self._client.range(rest, limit=limit, revision=state.revision))
+            try:
+                for at in range(0, len(page.kvs), _CONVERTED_KEYS):
+                    await asyncio.sleep(0)
+                    self._load(state, page.kvs[at : at + _CONVERTED_KEYS])
+                page = await following
+            finally:
+                following.cancel()
+        self._load(state, page.kvs)
+        return state
+
+    def _load(self, state: State, pairs: Sequence[kv_pb2.KeyValue]) -> None:
+        records = records_of(pairs)
+        if any(RECEIPTS in record.key for record in records):
+            records = records_of(filter(self._is_visible, pairs))
+        state._load(map(self._name_of, records), records)
 
     def _apply(self, batch: WatchBatch, base_revision: int) -> None:
         events = [event for event in batch.events if event.kv.mod_revision > base_revision]
@@ -261,7 +271,8 @@ class Tracker:
         for event in events:
             if self._is_visible(event.kv):
                 is_deletion = event.type == kv_pb2.Event.DELETE
-                yield self._name_of(event.kv), None if is_deletion else Record.from_message(event.kv)
+                record = Record.from_message(event.kv)
+                yield self._name_of(record), None if is_deletion else record
 
     async def _check_freshness(self, watcher: Watcher) -> None:
         """Confirm the state, or raise if the keys must be read again."""
@@ -319,5 +330,7 @@ class Tracker:
     def _is_visible(self, pair: kv_pb2.KeyValue) -> bool:
         return not is_hidden_receipt(pair.key, self._prefix)
 
-    def _name_of(self, pair: kv_pb2.KeyValue) -> str:
-        return as_text(pair.key[len(self._prefix) :])
+    def _name_of(self, record: Record) -> str:
+        if self._prefix.isascii():
+            return record.key[len(self._prefix) :]
+        return as_text(as_bytes(record.key)[len(self._prefix) :])  # It may end within a character.

@@ -32,6 +32,8 @@ __all__ = ["HasLease", "LeaseCalls", "LeaseKeeper"]
 logger = logging.getLogger(__name__)
 
 _BACKOFF_S: Final = 0.1
+# A new lease is first renewed after this time.  Most locks end sooner, and so need no stream.
+_FIRST_RENEWAL_S: Final = 0.25
 _MIN_PAUSE_S: Final = 0.5
 _RENEWALS_PER_TTL: Final = 3
 # While users and roles are being changed, a new token may be outdated before it is used.
@@ -183,15 +185,17 @@ class LeaseKeeper:
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    def _start_renewing(self, expires_s: float, ttl_s: int = 0) -> None:
+    def _start_renewing(self, expires_s: float, ttl_s: int = 0, *, is_new: bool = False) -> None:
         self._expires_s = expires_s
-        self._task = in_background(self._renew_forever(ttl_s))
+        self._task = in_background(self._renew_forever(ttl_s, min(_FIRST_RENEWAL_S, ttl_s / 10) * is_new))
 
-    async def _renew_forever(self, ttl_s: int) -> None:
+    async def _renew_forever(self, ttl_s: int, delay_s: float) -> None:
         stream = _RenewalStream(self._calls._connections, self.lease_id)
         openings = 0
+        if delay_s:
+            await asyncio.sleep(delay_s)
         try:
-            async with aclosing(stream.renewals(ttl_s, self._on_renewal)) as renewals:
+            async with aclosing(stream.renewals(ttl_s - delay_s, self._on_renewal)) as renewals:
                 async for _ in renewals:
                     if openings != stream.openings:
                         openings = stream.openings
@@ -226,7 +230,7 @@ class _RenewalStream:
         self.openings = 0
 
     async def renewals(
-        self, ttl_s: int, on_renewal: Callable[[float], None] | None
+        self, ttl_s: float, on_renewal: Callable[[float], None] | None
     ) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
         """See `LeaseCalls.keep_alive`."""
         loop = asyncio.get_running_loop()
