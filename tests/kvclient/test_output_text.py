@@ -1,9 +1,15 @@
 """Sizes, durations, quotes and JSON are formatted like in etcdctl."""
 
+import json
+
 import pytest
+from google.protobuf.json_format import MessageToDict
+from hypothesis import given
+from hypothesis import strategies as st
 from kvnode.pb import kv_pb2, rpc_pb2
+from kvnode.rpc.json.writer import write_message
 from kvtools.output.go_text import duration, quoted, size
-from kvtools.output.gojson import dumps, message_fields
+from kvtools.output.gojson import _any_fields, dumps, message_fields
 
 
 @pytest.mark.parametrize(
@@ -65,3 +71,21 @@ def test_json_output_omits_zeroes_and_uses_the_names_of_the_api() -> None:
 
 def test_json_escapes_html_characters_like_go() -> None:
     assert dumps({"url": "a<b>&"}) == '{"url":"a\\u003cb\\u003e\\u0026"}'
+
+
+_PAIRS = st.builds(
+    kv_pb2.KeyValue,
+    key=st.binary(max_size=3),
+    value=st.binary(max_size=3),
+    **dict.fromkeys(
+        ["create_revision", "mod_revision", "version", "lease"], st.sampled_from([0, 1, -1, 2**63 - 1])
+    ),
+)
+
+
+@given(st.sampled_from([0, 1]), st.none() | _PAIRS, st.none() | _PAIRS)
+def test_the_shortcuts_for_pairs_write_the_same_json_as_reflection(kind, pair, previous):
+    event = kv_pb2.Event(type=kind, kv=pair, prev_kv=previous)
+    for message in event, event.kv:
+        assert dumps(message_fields(message)) == dumps(_any_fields(message))
+    assert json.loads(write_message(event)) == MessageToDict(event, preserving_proto_field_name=True)

@@ -16,7 +16,7 @@ from kvnode.base.steps import Steps
 from kvnode.mvcc.store import Store
 from kvnode.pb.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse
 from kvnode.read.ranges import stop_of
-from kvnode.read.txn import Branch, Op, comparisons_in
+from kvnode.read.txn import Branch, comparisons_in
 
 __all__ = ["check_comparisons", "execute_branch", "write_branch"]
 
@@ -53,7 +53,7 @@ def execute_branch(
     """
     response.succeeded = branch.succeeded
     for position, op in enumerate(branch.ops):
-        if position and _needs_own_step(op):
+        if position and _needs_own_step(branch, position):
             yield None
         answer = response.responses.add()
         if isinstance(op, RangeRequest):
@@ -74,7 +74,7 @@ def execute_branch(
 def write_branch(branch: Branch, writer: KeyWriter) -> Steps[None]:
     """Run only the writes of a checked branch, for members where no client waits for the response."""
     for position, op in enumerate(branch.ops):
-        if position and _needs_own_step(op):
+        if position and _needs_own_step(branch, position):
             yield None
         if isinstance(op, PutRequest):
             if op.ignore_value:
@@ -86,10 +86,15 @@ def write_branch(branch: Branch, writer: KeyWriter) -> Steps[None]:
             yield from write_branch(op, writer)
 
 
-def _needs_own_step(op: Op) -> bool:
+def _needs_own_step(branch: Branch, position: int) -> bool:
     """Whether a write may take a millisecond or more, however small its request is."""
+    op = branch.ops[position]
     if isinstance(op, PutRequest):
         return op.prev_kv or op.ignore_value
     if isinstance(op, DeleteRangeRequest):
         return op.prev_kv or bool(op.range_end)
-    return isinstance(op, Branch)
+    if not isinstance(op, Branch):
+        return False
+    # The limit of operations counts along a chain of nested transactions, but anew for each sibling.
+    has_sibling = any(isinstance(earlier, Branch) for earlier in branch.ops[:position])
+    return has_sibling or (bool(op.ops) and _needs_own_step(op, 0))

@@ -11,10 +11,10 @@ from typing import Final
 
 import google_crc32c
 
-from kvnode.base.steps import RECORDS_PER_STEP, Steps, StepTimer, finish
+from kvnode.base.steps import RECORDS_PER_STEP, Step, Steps, StepTimer, finish
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.records import key_of_record
-from kvnode.mvcc.revision import MAIN_SHIFT, parse_key
+from kvnode.mvcc.revision import parse_key
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.view import StoreView
 from kvnode.storage.engine import Prefetch
@@ -49,6 +49,7 @@ class RevisionHash:
         self.revision = StoreView(store).choose(revision)
         #: Hashes of two members are comparable only if this is equal too.
         self.compact_revision = store.compact_revision
+        self._first_uncompacted = revision_key(self.compact_revision + 1, 0)
         stop = revision_key(self.revision + 1, 0)
         records = store.engine.scan(REVISION_PREFIX, stop)
         # Read one record now: the iterator pins its snapshot only once it has started, and the first step may
@@ -75,13 +76,11 @@ class RevisionHash:
             raise CompactedError
         if is_seal_key(db_key):
             return b""
-        packed = parse_key(db_key)
         # Up to the compact revision, only versions that are live at `revision` count.
-        if (
-            packed >> MAIN_SHIFT > self.compact_revision
-            or self._store.index.at(key_of_record(record), self.revision) == packed
+        if db_key >= self._first_uncompacted or (
+            self._store.index.at(key_of_record(record), self.revision) == parse_key(db_key)
         ):
-            return db_key[1:9] + b"_" + db_key[9:]
+            return b"%b_%b" % (db_key[1:9], db_key[9:])
         return b""
 
 
@@ -105,14 +104,20 @@ def _hash(
     value: int = google_crc32c.value(seed)
     timer = StepTimer(store.operations.clock)
     work = 0
+    parts: list[bytes] = []
     for item in records:
-        if not isinstance(item, tuple):  # a disk read, which a thread should make
-            yield from timer.pause(item)
-            continue
-        if key := hashed_key(*item):
-            value = google_crc32c.extend(value, key + item[1])
-        work += 1 + len(item[1]) // _RECORD_BYTES
-        if work >= step_records or timer.is_over():
-            work = 0
-            yield from timer.pause()
-    return value
+        step: Step = None
+        if isinstance(item, tuple):
+            record: bytes = item[1]
+            if key := hashed_key(item[0], record):
+                parts.append(key)
+                parts.append(record)
+            work += 1 + len(record) // _RECORD_BYTES
+            if work < step_records and not timer.is_over():
+                continue
+        else:  # a disk read, which a thread should make
+            step = item
+        value = google_crc32c.extend(value, b"".join(parts))
+        work, parts = 0, []
+        yield from timer.pause(step)
+    return int(google_crc32c.extend(value, b"".join(parts)))

@@ -27,6 +27,7 @@ __all__ = [
     "key_of_record",
     "length_prefixed",
     "parse_record",
+    "value_of",
     "value_offset",
     "value_size",
     "varint",
@@ -77,6 +78,11 @@ def encode_record(
         value,
         b"\x30" + varint(lease) if lease else b"",
     )
+
+
+def value_of(record: bytes) -> bytes:
+    start, stop = find_field(record, 0, len(record), 0x2A)
+    return record[start:stop]
 
 
 def value_offset(record: bytes, value: bytes, lease: int) -> int:

@@ -208,9 +208,16 @@ class Store:
         self._prev_kv_bytes += len(record)
         return parse_record(record)
 
-    def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
-        """Return records for a prefix of ``versions``, without caching; see ``RevisionsView.get_many``."""
-        cache_entries = self.cache.get_many(versions)
+    def records(
+        self, versions: list[int], room_bytes: int, blocking_reads: int, known: list[bytes] | None = None
+    ) -> list[Record]:
+        """Return records for a prefix of ``versions``, without caching; see ``RevisionsView.get_many``.
+
+        ``known`` replaces the cache.  For each version, it has the whole record or ``b""``.
+        """
+        if known and all(known) and sum(map(len, known)) <= room_bytes:
+            return list(known)
+        cache_entries = known or self.cache.get_many(versions)
         if not any(cache_entries):
             found = self.engine.get_many(keys_of(versions), room_bytes, blocking_reads)
             if all(found):

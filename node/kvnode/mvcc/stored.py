@@ -17,6 +17,7 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.records import encode_deletion, encode_event, key_of_record, parse_record, varint
 from kvnode.mvcc.revision import MAIN_SHIFT, extended, is_tombstone, key_of, keys_of, versions_of
+from kvnode.mvcc.scanned import ScannedRecords
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.wire import encode_repeated, repeated_size
 from kvnode.storage.engine import PREFETCH_RECORDS, Engine, Prefetch
@@ -126,19 +127,19 @@ class BatchReader:
         #: If set, the caller should run this prefetch in a thread before the next ``read``.
         self.prefetch: Step = None
         #: The mean size of the last records.  Looking up more records than fit would waste time.
-        self._record_bytes = 8 * _MIN_RECORD_BYTES
+        self.record_bytes = 8 * _MIN_RECORD_BYTES
 
     def read(
-        self, source: Store | Records, versions: Sequence[int], at: int, room_bytes: int
+        self, source: Store | Records | ScannedRecords, versions: Sequence[int], at: int, room_bytes: int
     ) -> list[Record]:
         """Return records from ``at`` on, and stop after the one that takes them above ``room_bytes``."""
-        chunk = list(versions[at : at + room_bytes // self._record_bytes + 1])
+        chunk = list(versions[at : at + room_bytes // max(self.record_bytes, _MIN_RECORD_BYTES) + 1])
         # After a prefetch, allow one blocking read.  The kernel may have evicted the value from the page
         # cache again, and the reader must still make progress.
         records = source.records(chunk, room_bytes, 1 if self.prefetch else 0)
         size_bytes = sum(map(len, records))
         if records:
-            self._record_bytes = max(size_bytes // len(records), _MIN_RECORD_BYTES)
+            self.record_bytes = size_bytes // len(records)
         is_cold = len(records) < len(chunk) and size_bytes <= room_bytes
         self.prefetch = source.prefetch(chunk[len(records) :]) if is_cold else None
         return records

@@ -193,6 +193,15 @@ class Engine(RevisionsView, Protocol):
         closed engine this is a no-op, because the list may continue in the engine that has replaced it.
         """
 
+    def is_scannable(self, first: bytes, last: bytes, count: int) -> bool:
+        """Whether a scan between these revision keys is cheaper than ``count`` single look-ups."""
+
+    def collect(self, keys: list[bytes]) -> list[bytes]:
+        """Return the records of these sorted revision keys, or none unless one scan is cheaper.
+
+        A record with a large value is ``b""``, and so may any other be.
+        """
+
     @property
     def located(self) -> ReferenceCache:
         """The cache of the references that ``locate`` and earlier lists have looked up."""

@@ -264,7 +264,7 @@ _COMMANDS = [
     Row("kvctl snapshot save", timed(lambda side: side.run("snapshot", "save", side.folder / "snapshot"))),
     Row("kvctl snapshot status", on_snapshot("status")),
     Row("kvctl snapshot restore", on_snapshot("restore")),
-    command("top", "top", TEXT, "--once", "--interval=100ms", has_peer=False),
+    command("top", "top", TEXT, "--once", has_peer=False),
     Row("kvctl export", timed(export), has_peer=False),
     Row("kvctl import --dry-run", compare_export, has_peer=False, is_repeatable=False),
     Row("kvctl rollback --dry-run", timed(plan_rollback), has_peer=False),

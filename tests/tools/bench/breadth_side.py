@@ -13,7 +13,8 @@ from pathlib import Path
 import grpc
 from google.protobuf.message import Message
 from kvclient.txn import op_put
-from kvnode.pb.rpc_pb2 import TxnRequest, TxnResponse
+from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest, TxnResponse
+from kvtest.waiting import wait_until
 
 DATA = b"/data/"
 _TXN_BYTES = 1_000_000
@@ -50,6 +51,7 @@ class Side:
         self.old_revision = 0
 
     def fill(self) -> None:
+        wait_until(lambda: self.call("KV/Range", RangeRequest(key=DATA)), ignoring=grpc.RpcError)
         numbers = list(range(self.shape.keys))
         for _ in range(self.shape.versions):
             self.random.shuffle(numbers)

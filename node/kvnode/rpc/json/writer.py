@@ -16,6 +16,7 @@ from google.protobuf.descriptor import EnumDescriptor, FieldDescriptor
 from google.protobuf.message import Message
 
 from kvnode.descriptors import is_repeated
+from kvnode.pb.kv_pb2 import KeyValue
 
 __all__ = ["write_field", "write_message", "write_status", "write_stream_status"]
 
@@ -32,6 +33,17 @@ def write_message(message: Message) -> str:
         else:
             parts.append(key + write(value))
     return "{" + ",".join(parts) + "}"
+
+
+def _pair(pair: KeyValue) -> str:
+    """Like `write_message`, which takes three times as long.  An answer may have millions of pairs."""
+    key, create, mod, version = pair.key, pair.create_revision, pair.mod_revision, pair.version
+    if not (key and create and mod and version and (value := pair.value)) or pair.lease:
+        return write_message(pair)
+    return (
+        f'{{"key":{_bytes(key)},"create_revision":"{create}","mod_revision":"{mod}",'
+        f'"version":"{version}","value":{_bytes(value)}}}'
+    )
 
 
 def write_field(field: FieldDescriptor, value: Any) -> str:
@@ -55,7 +67,7 @@ def _text(value: str) -> str:
 
 
 def _bytes(value: bytes) -> str:
-    return '"' + b2a_base64(value, newline=False).decode("ascii") + '"'
+    return f'"{b2a_base64(value, newline=False).decode()}"'
 
 
 def _int64(value: int) -> str:
@@ -92,5 +104,7 @@ _field_writers: dict[str, tuple[str, _Writer, bool]] = {}
 
 def _add_field_writer(field: FieldDescriptor) -> tuple[str, _Writer, bool]:
     write = _enum(field.enum_type) if field.enum_type is not None else _WRITERS[field.type]
+    if field.message_type is KeyValue.DESCRIPTOR:
+        write = _pair
     _field_writers[field.full_name] = entry = (f'"{field.name}":', write, is_repeated(field))
     return entry

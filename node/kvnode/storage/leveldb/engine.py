@@ -340,24 +340,31 @@ class LevelDbEngine(LevelDbView):
         return found
 
     def locate(self, keys: list[bytes]) -> None:
-        try:
-            with self._guard:
-                self._locate(keys)
-        except StorageClosedError:
-            pass
+        with suppress(StorageClosedError):
+            for at, record in enumerate(self._scan_for(keys)):
+                self._values.located.keep(keys[at], record)
 
-    def _locate(self, keys: list[bytes]) -> None:
-        # If the last record is gone, each seek might have to skip all the deletion markers of a compaction.
-        if not keys or self._stored(keys[-1]) is None:
-            return
+    def collect(self, keys: list[bytes]) -> list[bytes]:
+        records = self._scan_for(keys)
+        return [b"" if is_reference(keys[at], record) else record for at, record in enumerate(records)]
+
+    def _scan_for(self, keys: list[bytes]) -> list[bytes]:
+        with self._guard:
+            # If the last record is gone, each seek might have to skip all deletion markers of a compaction.
+            if (
+                not keys
+                or self._stored(keys[-1]) is None
+                or not self.is_scannable(keys[0], keys[-1], len(keys))
+            ):
+                return []
+            records = [b""] * len(keys)
+            self._add_neighbours(keys, records, len(keys) * _SCAN_BYTES_PER_GET, True)
+        return records
+
+    def is_scannable(self, first: bytes, last: bytes, count: int) -> bool:
         # Revisions don't tell how far apart records are, because those between them may be compacted.
-        room_bytes = len(keys) * _SCAN_BYTES_PER_GET
-        if self._db.approximate_size(keys[0], keys[-1]) > room_bytes:
-            return
-        records = [b""] * len(keys)
-        self._add_neighbours(keys, records, room_bytes, True)
-        for at in range(len(keys)):
-            self._values.located.keep(keys[at], records[at])
+        size_bytes: int = self._db.approximate_size(first, last)
+        return size_bytes <= count * _SCAN_BYTES_PER_GET
 
     @property
     def located(self) -> ReferenceCache:

@@ -272,6 +272,12 @@ class MemoryEngine(_View):
     def locate(self, keys: list[bytes]) -> None:
         """Do nothing, because no value is outside its record."""
 
+    def is_scannable(self, first: bytes, last: bytes, count: int) -> bool:
+        return True
+
+    def collect(self, keys: list[bytes]) -> list[bytes]:
+        return []
+
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         yield from ()
 
