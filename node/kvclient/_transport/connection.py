@@ -33,7 +33,13 @@ from kvclient._transport.channel import Connection, call_once
 from kvclient._transport.endpoints import Endpoint, parse_endpoint
 from kvclient._transport.environment import FollowedSecret
 from kvclient._transport.forking.gate import DropStream, Gate
-from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc, missed_ping, went_silent
+from kvclient._transport.grpc_errors import (
+    blames_endpoint,
+    error_from_rpc,
+    error_of_call,
+    missed_ping,
+    went_silent,
+)
 from kvclient._transport.hedge import HedgeTimer
 from kvclient._transport.identity import cluster_id_of
 from kvclient._transport.namespace import absolute, relative
@@ -48,7 +54,7 @@ from kvclient.methods import AUTHENTICATE, HISTORY_STATUS, Method
 from kvclient.tls import TlsConfig
 from kvclient.tokens import Credentials, Tokens
 
-__all__ = ["LARGE_REQUEST_BYTES", "ConnectionOptions", "Connections", "error_from_rpc"]
+__all__ = ["LARGE_REQUEST_BYTES", "ConnectionOptions", "Connections", "error_from_rpc", "error_of_call"]
 
 Req = TypeVar("Req", bound=Message)
 Resp = TypeVar("Resp", bound=Message)

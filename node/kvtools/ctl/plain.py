@@ -126,7 +126,7 @@ def _write(
 
 
 def _raise_if_maybe_applied(failure: Exception, endpoint: str) -> None:
-    from kvclient._transport.grpc_errors import error_of_call
+    from kvclient._transport.connection import error_of_call
     from kvnode.status import StatusCode
 
     if isinstance(failure, StatusError):
