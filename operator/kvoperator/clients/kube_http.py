@@ -254,7 +254,11 @@ def _body_of(response: aiohttp.ClientResponse, request: str) -> Iterator[AsyncIt
     except (aiohttp.ClientError, HttpProcessingError, TimeoutError, OSError, ValueError) as error:
         raise KubeUnavailableError(f"{request}: {type(error).__name__}: {error}", code=0) from error
     finally:
-        response.close()  # after a complete answer, the connection is back in its pool already
+        # After a complete answer, the connection is back in its pool already.  Otherwise don't wait for the
+        # server to end TLS, because nothing would close the socket if the event loop ended meanwhile.
+        if response.connection and response.connection.transport:
+            response.connection.transport.abort()
+        response.close()
 
 
 def _written_path(

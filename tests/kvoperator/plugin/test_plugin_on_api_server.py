@@ -210,7 +210,9 @@ def test_replace_takes_a_reader_but_recover_and_detach_do_not(apps: Namespace) -
 
     apps.cluster("demo-reader")
     apps.succeeds("replace demo-reader-0 --yes --no-wait")
-    assert "demo-reader-0" in apps.live("demo-reader")["metadata"]["annotations"].values()
+    assert apps.live("demo-reader")["metadata"]["annotations"]["kvcluster.dev/replace-member"].startswith(
+        "demo-reader-0/"
+    )
 
 
 def without_tokens(request: Json) -> Json:

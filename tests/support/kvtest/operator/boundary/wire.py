@@ -41,6 +41,8 @@ class Request(NamedTuple):
 
 
 class _Response:
+    connection = None
+
     def __init__(self, objects):
         self._body = "".join(_PLACEHOLDER.sub(_expanded, json.dumps(one)) + "\n" for one in objects).encode()
         self.content = self
