@@ -112,7 +112,8 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
             restricted_pod("kept-writer", image=environment.node_image, command=command, node=None)
         )
         (patch := tmp_path / "backup.yaml").write_text(yaml.safe_dump({"spec": first}))
-        shell(doomed, wait_for_backup.replace(patch.name, str(patch)))
+        wait_for_backup = wait_for_backup.replace(patch.name, str(patch))
+        shell(doomed, wait_for_backup)
     source.wait_settled(1, 180)
     eventually("the writer writes", lambda: acknowledged()[0], 120)
     with timeline.step(f"... no archiver for {OUTAGE_S} s"):
