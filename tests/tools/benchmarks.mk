@@ -8,8 +8,13 @@ bench-kubernetes: bench-tools ## measure etcd and kvcluster under the traffic of
 	  $(if $(PODS),--pods $(PODS)) $(if $(POD_BYTES),--pod-bytes $(POD_BYTES)) $(if $(MIX),--mix $(MIX)) \
 	  $(if $(FORMER),--checkout $(FORMER))
 
-bench-surroundings: bench-tools ## measure etcd and kvcluster with a cold page cache, a filled quota, a reconnect storm and network latency; ONLY='cold storm', ROUNDS=3; needs root
+bench-surroundings: bench-tools ## measure etcd and kvcluster with a cold page cache, a filled quota and a reconnect storm; ONLY='cold storm', ROUNDS=3; needs root
 	$(BIN)/python tests/tools/bench/surroundings.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) $(ONLY)
+
+bench-networks: bench-tools ## compare with etcd between zones and regions, with loss and full links; ONLY='loss bursts', ROUNDS=3, SHARE=0.5 shortens it, FORMER='commits or checkouts'; needs root
+	@tests/tools/need $@ iptables ip tc ping vde_switch wirefilter
+	$(BIN)/python tests/tools/bench/networks.py $(if $(filter file,$(origin ROUNDS)),,--rounds $(ROUNDS)) \
+	  $(if $(ONLY),--only $(ONLY)) $(if $(SHARE),--share $(SHARE)) --others etcd $(FORMER)
 
 bench-replay: compiled ## apply the same log entries in this checkout and another, and compare CPU time and results; FORMER=checkout
 	$(BIN)/python tests/tools/bench/replay.py $(if $(FORMER),--checkout $(FORMER))

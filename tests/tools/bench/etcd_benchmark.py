@@ -3,6 +3,7 @@
 import re
 import shlex
 import subprocess
+from collections.abc import Sequence
 
 from servers import PROGRAMS, Cluster
 
@@ -22,14 +23,14 @@ class FailedError(Exception):
     """The benchmark reported errors or no rate."""
 
 
-def run(cluster: Cluster, arguments: str) -> dict[str, float]:
-    """Run it once and return the requests per second and their latencies.
+def run(cluster: Cluster, arguments: str, inside: Sequence[str] = ()) -> dict[str, float]:
+    """Run it once and return the requests per second and their latencies. ``inside`` precedes the command.
 
     Raises:
         FailedError: requests failed.
     """
     done = subprocess.run(
-        [PROGRAMS / "benchmark", *cluster.client_flags, *shlex.split(arguments)],
+        [*inside, PROGRAMS / "benchmark", *cluster.client_flags, *shlex.split(arguments)],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

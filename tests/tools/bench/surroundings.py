@@ -2,7 +2,7 @@
 
     python tests/tools/bench/surroundings.py [--rounds N] [--volume-mib N] [SCENARIO ...]
 
-The Go files in surroundings/ describe the scenarios. They need root, FUSE, TUN, loop devices, cgroup
+The Go files in surroundings/ describe the scenarios. They need root, FUSE, loop devices, cgroup
 version 1 and 10 GiB of memory. Their traffic stays in a network namespace of their own.
 
 The table has the medians of all rounds, but the sums of what should never happen. When you read it:
@@ -11,7 +11,6 @@ The table has the medians of all rounds, but the sums of what should never happe
 - `first-list` includes the rest of the last compaction. Freeing its space waits for the list.
 - In `cold`, a watched deletion updates the index, and writes a tombstone and an event, for each key. Reading
   the events from disk in batches gains nothing in a whole member.
-- In `distance`, catching up includes almost a second for the start. TCP's window limits both servers alike.
 """
 
 import argparse
@@ -27,7 +26,7 @@ import control_plane
 from servers import SERVERS
 from vs_etcd import say
 
-SCENARIOS = ("cold", "large", "storm", "filled", "lists", "first-list", "distance")
+SCENARIOS = ("cold", "large", "storm", "filled", "lists", "first-list")
 SUMMED = ("elections", "watches that were closed", "members that were killed")
 _HERE = Path(__file__).absolute().parent
 

@@ -33,13 +33,13 @@ type cluster []*member
 
 // newCluster prepares members that reach each other on peerHost. Their data is in memory, unless a disk is
 // mounted on their path.
-func newCluster(size int, peerHost string, withTLS bool) (members cluster) {
+func newCluster(size int, withTLS bool) (members cluster) {
 	scheme, common := "http", []string{"--quota-backend-bytes=4000000000"}
 	var trust *tls.Config
 	if withTLS {
 		cert, key := folder+"/cert.pem", folder+"/key.pem"
 		run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=member",
-			"-addext", "subjectAltName=IP:127.0.0.1,IP:"+farHost, "-out", cert, "-keyout", key)
+			"-addext", "subjectAltName=IP:127.0.0.1", "-out", cert, "-keyout", key)
 		scheme, trust = "https", &tls.Config{RootCAs: x509.NewCertPool()}
 		trust.RootCAs.AppendCertsFromPEM(must(os.ReadFile(cert)))
 		common = append(common, "--cert-file="+cert, "--key-file="+key, "--peer-cert-file="+cert, "--peer-key-file="+key,
@@ -48,7 +48,7 @@ func newCluster(size int, peerHost string, withTLS bool) (members cluster) {
 	url := func(host string, port int) string { return fmt.Sprintf("%s://%s:%d", scheme, host, port) }
 	var founders []string
 	for i := range size {
-		founders = append(founders, fmt.Sprintf("m%d=%s", i, url(peerHost, 2480+i)))
+		founders = append(founders, fmt.Sprintf("m%d=%s", i, url("127.0.0.1", 2480+i)))
 	}
 	for i := range size {
 		m := &member{name: fmt.Sprint("m", i), url: url("127.0.0.1", 2470+i), tls: trust}
@@ -56,7 +56,7 @@ func newCluster(size int, peerHost string, withTLS bool) (members cluster) {
 		check(os.Mkdir(m.path, 0o700))
 		m.flags = append([]string{"--name=" + m.name, "--data-dir=" + m.path + "/data",
 			"--listen-client-urls=" + m.url, "--advertise-client-urls=" + m.url,
-			"--listen-peer-urls=" + url("0.0.0.0", 2480+i), "--initial-advertise-peer-urls=" + url(peerHost, 2480+i),
+			"--listen-peer-urls=" + url("0.0.0.0", 2480+i), "--initial-advertise-peer-urls=" + url("127.0.0.1", 2480+i),
 			"--initial-cluster=" + strings.Join(founders, ",")}, common...)
 		m.Client = m.connect("", eager)
 		members = append(members, m)

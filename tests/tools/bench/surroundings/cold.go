@@ -21,7 +21,7 @@ type coldCluster struct {
 }
 
 func newColdCluster(objects, size int) coldCluster {
-	members := newCluster(3, "127.0.0.1", false)
+	members := newCluster(3, false)
 	d := mountDisk(members[0].path, diskBytes)
 	members.start()
 	fill(members[0], "big/", objects, size, min(100, 200_000/size), 4)

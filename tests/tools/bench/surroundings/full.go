@@ -23,7 +23,7 @@ var (
 // filledQuota updates objects of 3 kB, mostly a few of them, and compacts as Kubernetes does.
 func filledQuota() {
 	const size, busy, history = 3000, 1500, 15_000
-	members := newCluster(1, "127.0.0.1", false)
+	members := newCluster(1, false)
 	m, volume := members[0], *volumeMiB<<20
 	objects := (volume/3**percent/100/(size+50) - history) / 100 * 100
 	if *roomy {
@@ -64,7 +64,7 @@ func filledQuota() {
 // as API servers do when they start.
 func listsInFullMemory() {
 	const keyBytes, prefix = 200, "/registry/events/"
-	members := newCluster(1, "127.0.0.1", false)
+	members := newCluster(1, false)
 	m := members[0]
 	mountDisk(m.path, diskBytes)
 	m.confine("memory", "limit_in_bytes", 128<<20)

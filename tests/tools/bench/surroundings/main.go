@@ -22,12 +22,11 @@ const (
 )
 
 var scenarios = map[string]func(){
-	"cold":     coldCache,
-	"large":    largerThanMemory,
-	"storm":    storm,
-	"filled":   filledQuota,
-	"lists":    listsInFullMemory,
-	"distance": distance,
+	"cold":   coldCache,
+	"large":  largerThanMemory,
+	"storm":  storm,
+	"filled": filledQuota,
+	"lists":  listsInFullMemory,
 }
 
 var (

@@ -20,7 +20,7 @@ var clients = flag.Int("clients", 2000, "in the scenario storm")
 
 // storm restarts a member with half a core under etcd's Go clients, each with TLS, a password and a watch.
 func storm() {
-	members := newCluster(1, "127.0.0.1", true)
+	members := newCluster(1, true)
 	m := members[0]
 	m.confine("memory", "limit_in_bytes", 1<<30)
 	members.start()
