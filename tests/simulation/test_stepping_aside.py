@@ -19,19 +19,20 @@ QUIET = SimPlan(loss=0, duplicate=0, late=0, log_entries=10_000)
 
 
 class Story(SimWorld):
-    """Three members, to which only the script happens."""
+    """Members to which only the script happens."""
 
     def __init__(self, script, plan=QUIET):
         super().__init__(1, plan, acts=[])
         self._script = script
 
     def _run(self):
-        for number in (1, 2, 3):
+        numbers = range(1, self.plan.voters + 1)
+        for number in numbers:
             self.add_disk(number)
             self.restart(number)
         self.advance(6)
         leader = self.leader().member_id
-        self._script(self, leader, *(number for number in (1, 2, 3) if number != leader))
+        self._script(self, leader, *(number for number in numbers if number != leader))
 
     def cut(self, *pairs):
         self.network.sever({*pairs, *((second, first) for first, second in pairs)})

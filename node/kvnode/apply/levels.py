@@ -29,6 +29,7 @@ __all__ = [
     "HISTORY_LEVEL",
     "LEVEL_KEY",
     "READER_LEVEL",
+    "SHORTCUT_LEVEL",
     "SKIPPING_LEVEL",
     "USUAL_LEVEL",
     "ClusterLevel",
@@ -40,10 +41,13 @@ __all__ = [
 #: The highest level that this program understands.
 #: Level 1 adds the commands FEATURE_LEVEL and FOLLOW, and readers (permanent learners).
 #: Level 2 adds the history's identity and times, fences with owners, and quotas for prefixes.
-#: Level 3 skips revisions after a forced switch or a recovery.
+#: Level 3 skips revisions after a forced switch or a recovery.  It also adds two peer messages.
 FEATURE_LEVEL: Final = 3
 HISTORY_LEVEL: Final = 2
 SKIPPING_LEVEL: Final = 3
+#: Peers of this level take sync notices and calls with a term.  Neither is stored, so the cluster's level
+#: doesn't matter.
+SHORTCUT_LEVEL: Final = 3
 #: The level that a cluster reaches by itself.  A higher one rules out a rollback to the last release, so it
 #: waits until it is needed.
 USUAL_LEVEL: Final = 2

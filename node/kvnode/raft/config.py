@@ -15,6 +15,10 @@ def _unknown_timeout(member_id: MemberId) -> float | None:
     return None
 
 
+def _nobody(member_id: MemberId) -> bool:
+    return False
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfig:
     """The member's ID, timeouts in ticks, and limits."""
@@ -33,6 +37,9 @@ class RaftConfig:
     peer_timeout_ticks: Callable[[MemberId], float | None] = _unknown_timeout
     """Returns another member's election timeout in this member's ticks; None if it is unknown, or if that
     member isn't connected.  Members with a much shorter timeout are preferred as leaders (``election``)."""
+
+    takes_sync_notices: Callable[[MemberId], bool] = _nobody
+    """Returns whether another member may be sent a ``SyncNotice``, which older versions don't know."""
 
     heartbeat_interval_ticks: int = 1
     """The interval between a leader's heartbeats; below election_timeout_ticks, and usually a tenth of it."""

@@ -1,6 +1,6 @@
 """The follower's rules: it handles the leader's entries, heartbeats and snapshots, and forwards requests."""
 
-from kvnode.raft import election
+from kvnode.raft import election, sync_notices
 from kvnode.raft.errors import ImpossibleMessageError
 from kvnode.raft.events import SnapshotIgnored, SnapshotRestored, TruncatedLog
 from kvnode.raft.messages import (
@@ -12,6 +12,7 @@ from kvnode.raft.messages import (
     Message,
     Propose,
     ProposeConfChange,
+    SyncNotice,
     TimeoutNow,
     TransferLeader,
 )
@@ -27,6 +28,8 @@ def step(state: RaftState, message: Message) -> None:
     if isinstance(message, AppendEntries):
         _record_leader_contact(state, message)
         handle_append(state, message)
+    elif isinstance(message, SyncNotice):
+        sync_notices.handle(state, message)
     elif isinstance(message, Heartbeat):
         if message.leader_commit > state.log.last_index:
             _ask_for_probe(state, message.from_id)

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from kvnode.raft import membership, read_index
+from kvnode.raft import membership, read_index, sync_notices
 from kvnode.raft.election import preferred_leaders
 from kvnode.raft.errors import DropReason, ImpossibleMessageError, ProposalDroppedError, RaftError
 from kvnode.raft.events import ProposalDropped, QuorumLost, TransferAborted, TransferStarted
@@ -45,7 +45,7 @@ def step(state: RaftState, message: Message) -> None:
     elif isinstance(message, HeartbeatResponse):
         _handle_heartbeat_response(state, message)
     elif isinstance(message, ReadIndexRequest):
-        _record_waiting_client(state, message.from_id, state.log.commit_index)
+        _record_waiting_client(state, message.from_id, state.visible_index())
         read_index.serve(state, message)
     elif isinstance(message, Propose | ProposeConfChange):
         _handle_proposal(state, message)
@@ -175,6 +175,7 @@ def persisted(state: RaftState) -> None:
     own_progress = state.tracker.progress.get(state.member_id)
     if own_progress is not None and own_progress.advance(state.log.stable_index):
         maybe_commit(state)
+        sync_notices.send(state)
 
 
 # --- requests

@@ -22,6 +22,7 @@ __all__ = [
     "ReadIndexResponse",
     "RequestVote",
     "RequestVoteResponse",
+    "SyncNotice",
     "TimeoutNow",
     "TransferLeader",
 ]
@@ -61,6 +62,15 @@ class AppendEntriesResponse(NamedTuple):
     rejected: bool
     reject_hint: Index
     hint_term: Term
+
+
+class SyncNotice(NamedTuple):
+    """Leader to voter: the entry at ``index`` is of this term and durable here, and we two are a quorum."""
+
+    from_id: MemberId
+    to_id: MemberId
+    term: Term
+    index: Index  # type: ignore[assignment]  # raft's word; tuple.index is never used
 
 
 class Heartbeat(NamedTuple):
@@ -184,6 +194,7 @@ class TransferLeader(NamedTuple):
 Message: TypeAlias = (
     AppendEntries
     | AppendEntriesResponse
+    | SyncNotice
     | Heartbeat
     | HeartbeatResponse
     | RequestVote

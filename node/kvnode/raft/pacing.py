@@ -22,6 +22,7 @@ What is delayed:
 What is never delayed:
 
 - Messages to a member whose clients wait for a write or a read, and to a voter whose clients have a watch.
+- Entries for a member whose clients have just read.  Their next read would otherwise wait for its disk.
 - A commit or a round that already takes longer than ``QUORUM_WAIT_S``.  One of the members asked may be slow
   or gone, so for the next ``QUORUM_PAUSE_S`` the leader asks all.
 
@@ -35,12 +36,12 @@ puts of one client with and without that flag: requests per second, and the CPU 
 
 from typing import Final
 
-from kvnode.raft.progress import ProgressState
+from kvnode.raft.progress import Progress, ProgressState
 from kvnode.raft.quorum import majority
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import Index, MemberId
 
-__all__ = ["MAX_DELAYED_ENTRIES", "Pacer", "spare_members"]
+__all__ = ["MAX_DELAYED_ENTRIES", "Pacer", "is_reading", "spare_members"]
 
 #: Delayed entries are sent to a member once this many are waiting.
 MAX_DELAYED_ENTRIES: Final = 8
@@ -211,6 +212,11 @@ class Pacer:
 
 
 # --- which members may wait
+
+
+def is_reading(progress: Progress, last_index: Index) -> bool:
+    """Return whether the member's clients have waited for one of the last few entries."""
+    return progress.awaited_index > max(last_index - MAX_DELAYED_ENTRIES, 0)
 
 
 def spare_members(state: RaftState, *, for_entries: bool) -> list[MemberId]:

@@ -13,7 +13,7 @@ class is not thread-safe.
 
 from collections.abc import Sequence
 
-from kvnode.raft import election, follower, leader, membership, read_index, replication
+from kvnode.raft import election, follower, leader, membership, read_index, replication, sync_notices
 from kvnode.raft.config import RaftConfig
 from kvnode.raft.errors import DropReason, ProposalDroppedError, RaftInvariantError
 from kvnode.raft.messages import AppendEntriesResponse, Message, Propose, ProposeConfChange, TransferLeader
@@ -308,6 +308,7 @@ class RawNode:
         if state.role is Role.LEADER:
             leader.persisted(state)
         else:
+            sync_notices.commit_if_synced(state)
             election.count_durable_vote(state, self._issued_hard_state)
 
     def applied(self, index: Index) -> None:
@@ -365,6 +366,11 @@ class RawNode:
         return self._state.log.commit_index
 
     @property
+    def visible_index(self) -> Index:
+        """On a leader, the highest index that any member may have applied; see ``sync_notices``."""
+        return self._state.visible_index()
+
+    @property
     def applied_index(self) -> Index:
         return self._state.log.applied_index
 
@@ -389,6 +395,11 @@ class RawNode:
     @property
     def conf_state(self) -> ConfState:
         return self._state.tracker.conf_state
+
+    def is_quorum_with(self, member_id: MemberId, term: Term) -> bool:
+        """Return whether this member leads ``term``, and no other can be elected without one of the two."""
+        state = self._state
+        return state.role is Role.LEADER and term == state.term and state.is_quorum_with(member_id)
 
     def is_learner(self, member_id: MemberId) -> bool:
         return member_id in self._state.tracker.conf_state.learners

@@ -1,7 +1,6 @@
 """ReadIndex on leader and followers (Raft thesis 6.4).  ``read_rounds`` keeps the pending reads."""
 
 from kvnode.raft.messages import ReadIndexRequest, ReadIndexResponse
-from kvnode.raft.quorum import majority
 from kvnode.raft.read_rounds import ReadRequest
 from kvnode.raft.ready import ReadState, Role
 from kvnode.raft.state import RaftState
@@ -21,7 +20,7 @@ def request(state: RaftState, context: bytes) -> None:
 def serve(state: RaftState, message: ReadIndexRequest) -> None:
     """Handle another member's request on the leader."""
     if _proves_quorum(state, message):
-        index = state.log.commit_index
+        index = state.visible_index()
         state.messages.append(
             ReadIndexResponse(state.member_id, message.from_id, state.term, index, message.context)
         )
@@ -40,14 +39,7 @@ def _proves_quorum(state: RaftState, message: ReadIndexRequest) -> bool:
     leader is in this term now.  If sender and leader form a majority, a round would prove nothing more.  A
     pending membership change makes no difference, because a round counts the same voters.
     """
-    tracker = state.tracker
-    return (
-        message.term == state.term
-        and tracker.is_voter(message.from_id)
-        and tracker.is_voter(state.member_id)
-        and majority(len(tracker.conf_state.voters)) <= 2
-        and state.committed_in_term()  # see ``start``
-    )
+    return message.term == state.term and state.is_quorum_with(message.from_id)
 
 
 def start(state: RaftState, read: ReadRequest) -> None:
@@ -57,7 +49,7 @@ def start(state: RaftState, read: ReadRequest) -> None:
         # A former leader may have committed more entries than this one knows (thesis 6.4, step 1).
         reads.waiting.append(read)
         return
-    reads.add(state.log.commit_index, read)
+    reads.add(state.visible_index(), read)
     if state.tracker.is_single_voter:
         release(state)
     else:

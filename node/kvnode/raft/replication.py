@@ -9,11 +9,11 @@ confirms pending ReadIndex requests.  *Spare* members are the members that a quo
 
 from typing import Final
 
-from kvnode.raft import read_index
+from kvnode.raft import read_index, sync_notices
 from kvnode.raft.errors import CompactedError
 from kvnode.raft.events import SnapshotRequested
 from kvnode.raft.messages import AppendEntries, Heartbeat, InstallSnapshot
-from kvnode.raft.pacing import MAX_DELAYED_ENTRIES, spare_members
+from kvnode.raft.pacing import MAX_DELAYED_ENTRIES, is_reading, spare_members
 from kvnode.raft.progress import Progress, ProgressState
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import Index, MemberId
@@ -55,7 +55,7 @@ def flush(state: RaftState) -> None:
             if state.delays_entries and last_index - progress.next_index + 1 < MAX_DELAYED_ENTRIES:
                 if spare is None:
                     spare = spare_members(state, for_entries=True)
-                if to_id in spare:
+                if to_id in spare and not is_reading(progress, last_index):
                     state.has_delayed = True
                     continue
             send_appends(state, to_id, progress)
@@ -67,6 +67,8 @@ def flush(state: RaftState) -> None:
                 state.has_delayed = True
             else:
                 send_appends(state, to_id, progress)
+    if state.notified_index > state.log.commit_index:
+        sync_notices.send(state)  # for the reads of other followers
     if state.batches_learners:
         # Last, because writes wait for the voters' messages.
         _send_learner_batches(state, commit_index)

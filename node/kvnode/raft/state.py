@@ -18,6 +18,7 @@ from kvnode.raft.events import (
 )
 from kvnode.raft.log import Log
 from kvnode.raft.messages import Message
+from kvnode.raft.quorum import majority
 from kvnode.raft.read_rounds import ReadRounds
 from kvnode.raft.ready import ReadState, Role
 from kvnode.raft.storage import LogStorage
@@ -64,6 +65,7 @@ class RaftState:
         "member_id",
         "messages",
         "messages_after_persist",
+        "notified_index",
         "pending_conf_index",
         "quickest_id",
         "read_states",
@@ -98,6 +100,9 @@ class RaftState:
 
         self.holds_committed = False
         """``ready`` returns no committed entries, because the shell can't apply more at the moment."""
+
+        self.notified_index: Index = 0
+        """The highest index of the sync notices that this member has sent or received in this term."""
 
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []
@@ -236,6 +241,7 @@ class RaftState:
         self.heartbeat_elapsed_ticks = 0
         self.reset_election_deadline()
         self.repeats_pre_vote = False
+        self.notified_index = 0
         self.tracker.reset(self.log.last_index)
         self.dirty = False
         self.delays_notices = self.delays_entries = self.delays_reads = self.has_delayed = False
@@ -286,3 +292,18 @@ class RaftState:
     def committed_in_term(self) -> bool:
         """Return whether an entry of this term is committed, so that the leader knows the commit index."""
         return self.log.commit_index >= self.term_start_index
+
+    def is_quorum_with(self, member_id: MemberId) -> bool:
+        """Return whether this leader knows the commit index, and is a majority with that other member."""
+        tracker = self.tracker
+        return (
+            tracker.is_voter(member_id)
+            and tracker.is_voter(self.member_id)
+            and majority(len(tracker.conf_state.voters)) <= 2
+            and self.committed_in_term()
+        )
+
+    def visible_index(self) -> Index:
+        """Return the highest index that a member may regard as committed, if this one is the last leader."""
+        index = self.log.commit_index
+        return max(index, self.notified_index) if self.role is Role.LEADER else index

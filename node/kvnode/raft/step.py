@@ -46,7 +46,9 @@ def step(state: RaftState, message: Message) -> None:
             election.answer_vote_request(state, message)
     elif isinstance(message, ReadIndexResponse):
         # The index was confirmed after the read was requested, so it is valid even if the leader has changed.
-        state.read_states.append(ReadState(message.index, message.context))
+        # But a former leader's index may never be committed (``sync_notices``).  The read is then retried.
+        if message.term >= state.term or message.index <= state.log.commit_index:
+            state.read_states.append(ReadState(message.index, message.context))
     elif state.role is Role.LEADER:
         leader.step(state, message)
     elif state.role is Role.FOLLOWER:

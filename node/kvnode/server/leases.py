@@ -16,6 +16,7 @@ from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import ITEMS_PER_STEP, slices_of
 from kvnode.config.node import NodeConfig
 from kvnode.pb.rpc_pb2 import LeaseCheckpointRequest, LeaseTimeToLiveResponse
+from kvnode.raft.types import MemberId
 from kvnode.server.core.calls import Calls, is_unavailable
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.outcomes import resolver, tell
@@ -101,7 +102,7 @@ class Leases:
         self._tasks: set[asyncio.Task[None]] = set()
         #: Only one entry with expired leases is under way, or clients' writes would wait behind them all.
         self._is_revoking = False
-        calls.serve("lease_renew", self._answer_renewals)
+        calls.serve_with_term("lease_renew", self._answer_renewals)
         calls.serve("lease_time_to_live", self._answer_time_to_live)
 
     # For clients of this member.
@@ -131,6 +132,7 @@ class Leases:
                 _encode_numbers([lease_id for lease_id, _, _ in batch]),
                 should_retry=is_unavailable,
                 retries_on_leader_change=True,
+                with_term=True,
             )
         except BaseException as error:
             for _, done, _ in batch:
@@ -164,13 +166,16 @@ class Leases:
 
     # As leader.
 
-    async def _answer_renewals(self, payload: bytes) -> bytes:
+    async def _answer_renewals(self, payload: bytes, caller: tuple[MemberId, int] | None) -> bytes:
         """Renew the leases and return each TTL: 0 for a lease that is gone, or ``_UNDECIDED``."""
         lease_ids = _decode_numbers(payload)
         renewal = Renewal(self._consensus.replica, lease_ids, self._loop.time())
         if renewal.checkpointed:
             await self._checkpoint([(lease_id, 0) for lease_id in renewal.checkpointed])
-        await self._consensus.confirm_linearizable(needs_state=not self._uses_fast_keep_alive)
+        if not self._uses_fast_keep_alive:
+            await self._consensus.confirm_linearizable()
+        elif caller is None or not self._consensus.node.is_quorum_with(*caller):
+            await self._consensus.confirm_linearizable(needs_state=False)
         ttls_s = renewal.finish(self._loop.time())
         if self._uses_fast_keep_alive and not self._is_final(lease_ids, ttls_s):
             await self._consensus.confirm_linearizable()

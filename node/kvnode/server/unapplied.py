@@ -47,8 +47,8 @@ _HARMLESS: Final = frozenset(
 
 
 def unapplied_entries(replica: Replica) -> Sequence[Entry] | None:
-    """Return the committed, unapplied entries, stored or not; None if there are too many."""
-    first, stop = replica.applied_index + 1, replica.node.commit_index + 1
+    """Return the unapplied entries that others may have applied; None if there are too many."""
+    first, stop = replica.applied_index + 1, replica.node.visible_index + 1
     if first >= stop:
         return ()
     try:

@@ -22,6 +22,7 @@ from kvnode.raft.messages import (
     ReadIndexResponse,
     RequestVote,
     RequestVoteResponse,
+    SyncNotice,
     TimeoutNow,
     TransferLeader,
 )
@@ -103,6 +104,8 @@ def _encode_rest(message: Message) -> tuple[int, bytes]:
             return 2, _APPEND_RESPONSE.pack(
                 message.index, message.rejected, message.reject_hint, message.hint_term
             )
+        case SyncNotice():
+            return 16, _U64.pack(message.index)
         case Heartbeat():
             return 3, _U64.pack(message.leader_commit) + message.context
         case HeartbeatResponse():
@@ -175,6 +178,8 @@ def _decode(data: bytes) -> Message:
             return TransferLeader(sender, receiver, term, MemberId(_U64.unpack_from(data, at)[0]))
         case 13:
             return ProposeConfChange(sender, receiver, term, decode_conf_change(data[at:]))
+        case 16:
+            return SyncNotice(sender, receiver, term, _U64.unpack_from(data, at)[0])
     raise MessageError(f"unknown message tag {tag}")
 
 

@@ -39,6 +39,17 @@ def test_entries_are_first_sent_only_to_a_quorum():
     assert world[1].pacer.is_delaying
 
 
+def test_a_member_whose_client_has_just_read_gets_the_next_entries_at_once():
+    world = led()
+    write(world)
+    late = next(number for number, end in ends(world).items() if end == 2)
+    world.read(late, b"r")
+    world.settle()
+    for _ in range(MAX_DELAYED_ENTRIES - 1):
+        write(world)
+        assert world[late].last_index == world[1].last_index
+
+
 def test_two_of_five_members_get_entries_later():
     world = led((1, 2, 3, 4, 5))
     write(world)

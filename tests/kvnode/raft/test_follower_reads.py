@@ -71,13 +71,14 @@ def the_commit_index_is_unknown():
     ("story", "condition"),
     [
         (the_sender_may_have_voted_for_another, "message.term == state.term"),
-        (the_sender_is_a_learner, "tracker.is_voter(message.from_id)"),
-        (the_leader_was_removed, "tracker.is_voter(state.member_id)"),
+        (the_sender_is_a_learner, "tracker.is_voter(member_id)"),
+        (the_leader_was_removed, "tracker.is_voter(self.member_id)"),
         (two_are_no_majority, "majority(len(tracker.conf_state.voters)) <= 2"),
-        (the_commit_index_is_unknown, "state.committed_in_term()"),
+        (the_commit_index_is_unknown, "self.committed_in_term()"),
     ],
 )
 def test_otherwise_a_read_waits_for_a_round(story, condition):
     assert not story()
-    with mutated(Mutant(story.__name__, "", "kvnode.raft.read_index:_proves_quorum", condition, "True")):
+    where = "read_index:_proves_quorum" if "message" in condition else "state:RaftState.is_quorum_with"
+    with mutated(Mutant(story.__name__, "", f"kvnode.raft.{where}", condition, "True")):
         assert story()

@@ -36,6 +36,9 @@ class FollowerOfASilentLeader:
     def connected(self, member_id: int) -> bool:
         return member_id in (OLD, NEW)
 
+    def feature_level(self, member_id: int) -> int:
+        return 2
+
     async def call(self, member_id: int, method: str, payload: bytes, timeout_s: float) -> bytes:
         if member_id == OLD:
             self.was_asked.set()

@@ -24,6 +24,22 @@ def begun(reads: Reads, now_s: float = 0.0) -> bytes:
     return context
 
 
+def test_a_read_is_asked_again_if_its_index_may_never_be_committed():
+    reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
+    for name, index in ("committed", 5), ("lost", 9):
+        reads.add(outcomes.of(name), 1.0)
+        reads.confirmed(index, begun(reads, 1.0))
+    reads.add(outcomes.of("later"), 1.0)
+    unanswered = begun(reads, 1.0)
+    assert reads.ask_again_beyond(6)
+    assert reads.next_context(1.0) is not None
+    reads.applied(5)
+    assert outcomes.results == [("committed", None)]
+    reads.confirmed(6, unanswered)
+    reads.applied(6)
+    assert outcomes.results[1:] == [("lost", None), ("later", None)]
+
+
 def test_reads_that_arrive_before_a_round_share_it():
     reads, outcomes = Reads(1, 1, timeout_s=7), Outcomes()
     reads.add(outcomes.of("a"), 0.0)

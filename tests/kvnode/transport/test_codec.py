@@ -43,6 +43,7 @@ def append_entries(draw: st.DrawFn) -> m.AppendEntries:
 messages = st.one_of(
     append_entries(),
     st.builds(m.AppendEntriesResponse, *head, u64, st.booleans(), u64, u64),
+    st.builds(m.SyncNotice, *head, u64),
     st.builds(m.Heartbeat, *head, u64, data),
     st.builds(m.HeartbeatResponse, *head, data, st.booleans()),
     st.builds(m.RequestVote, *head, u64, u64, st.booleans(), st.booleans()),

@@ -23,6 +23,7 @@ from kvnode.raft.messages import (
     ReadIndexResponse,
     RequestVote,
     RequestVoteResponse,
+    SyncNotice,
     TimeoutNow,
     TransferLeader,
 )
@@ -90,6 +91,7 @@ class Liar:
             lambda t: HeartbeatResponse(LIAR, HONEST, t, self._context(), self._flag()),
             lambda t: RequestVote(LIAR, HONEST, t, self._index(), self._term(), self._flag(), self._flag()),
             lambda t: RequestVoteResponse(LIAR, HONEST, t, self._flag(), self._flag()),
+            lambda t: SyncNotice(LIAR, HONEST, t, self._index()),
             lambda t: TimeoutNow(LIAR, HONEST, t),
             lambda t: Propose(LIAR, HONEST, t, (b"", b"x")),
             lambda t: ProposeConfChange(LIAR, HONEST, t, self._change()),

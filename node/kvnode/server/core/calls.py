@@ -4,10 +4,13 @@ A part of the member that answers a method registers it with ``serve``, next to 
 """
 
 import asyncio
+import struct
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, NamedTuple
 
+from kvnode.apply.levels import SHORTCUT_LEVEL
 from kvnode.config.node import NodeConfig
+from kvnode.raft.types import MemberId
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.errors import NoLeaderError, NotLeaderError, RequestTimeoutError
 from kvnode.server.ports import PeerTransport
@@ -20,6 +23,10 @@ Answer = Callable[[bytes], Awaitable[bytes]]
 
 #: Pause before asking again when there is no leader, or the member asked no longer leads.
 RETRY_S = 0.05
+
+#: A call with a term has this after its method's name.  Its payload begins with the caller's ID and term.
+_WITH_TERM = "_with_term"
+_CALLER = struct.Struct(">QQ")
 
 
 class _Method(NamedTuple):
@@ -39,6 +46,15 @@ class Calls:
     def serve(self, method: str, answer: Answer, *, needs_leader: bool = True) -> None:
         """Answer calls of ``method`` with ``answer``; with ``needs_leader``, only while this member leads."""
         self._methods[method] = _Method(answer, needs_leader)
+
+    def serve_with_term(
+        self, method: str, answer: Callable[[bytes, tuple[MemberId, int] | None], Awaitable[bytes]]
+    ) -> None:
+        """Like ``serve``.  ``answer`` also gets the caller's ID and term, if the caller has sent them."""
+        self.serve(method, lambda payload: answer(payload, None))
+        self.serve(
+            method + _WITH_TERM, lambda payload: answer(payload[_CALLER.size :], _CALLER.unpack_from(payload))
+        )
 
     async def answer(self, method: str, payload: bytes) -> bytes:
         """Answer a call from another member, or from this one if it leads.
@@ -60,6 +76,7 @@ class Calls:
         *,
         should_retry: Callable[[KvError], bool],
         retries_on_leader_change: bool = False,
+        with_term: bool = False,
     ) -> bytes:
         """Return the leader's answer, or this member's own if it leads.  Retries until the request timeout.
 
@@ -68,6 +85,8 @@ class Calls:
             payload: The request.
             should_retry: Whether the call may be repeated after an error.
             retries_on_leader_change: When the leader changes, ask the new one at once.
+            with_term: Send this member's term, and take the answer only in that term.  The leader can then
+                count this member as if it had answered a heartbeat after the call.
         Raises:
             KvError: The request's own error, or no leader answered in time.
         """
@@ -82,12 +101,23 @@ class Calls:
                 if consensus.node.is_leader:
                     return await self.answer(method, payload)
                 if self._transport.connected(consensus.node.leader_id):
-                    call = self._transport.call(consensus.node.leader_id, method, payload, remaining_s)
+                    call = self._call_leader(method, payload, remaining_s, with_term)
                     return await (self._until_leader_changes(call) if retries_on_leader_change else call)
             except KvError as error:
                 if not should_retry(error):
                     raise
             await asyncio.sleep(min(RETRY_S, remaining_s))
+
+    async def _call_leader(self, method: str, payload: bytes, timeout_s: float, with_term: bool) -> bytes:
+        node = self._consensus.node
+        if not with_term or (self._transport.feature_level(node.leader_id) or 0) < SHORTCUT_LEVEL:
+            return await self._transport.call(node.leader_id, method, payload, timeout_s)
+        term = node.term
+        payload = _CALLER.pack(node.member_id, term) + payload
+        answer = await self._transport.call(node.leader_id, method + _WITH_TERM, payload, timeout_s)
+        if node.term != term:
+            raise NotLeaderError
+        return answer
 
     async def _until_leader_changes(self, call: Coroutine[Any, Any, bytes]) -> bytes:
         """Return the current leader's answer, but stop waiting when the leader changes.

@@ -142,6 +142,21 @@ class Reads:
         """Ask the new leader in the next turn instead of waiting for the old one."""
         self._last_round_s = 0.0
 
+    def ask_again_beyond(self, commit_index: int) -> bool:
+        """Take back the confirmations for higher indexes, which a new leader's log may never reach.
+
+        Returns:
+            Whether there were any, so that another round is due.
+        """
+        again = [read for index, batch in self._confirmed if index > commit_index for read in batch]
+        if again:
+            self._confirmed = [(index, batch) for index, batch in self._confirmed if index <= commit_index]
+            # They arrived before all reads in ``_asked``, so every unanswered round covers them.
+            self._asked = again + self._asked
+            self._rounds = {context: covered + len(again) for context, covered in self._rounds.items()}
+            self.leader_changed()
+        return bool(again)
+
     def confirmed(self, index: int, context: bytes) -> bool:
         """Record that a round was confirmed: its reads can be answered once ``index`` is applied.
 

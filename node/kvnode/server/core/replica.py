@@ -182,7 +182,8 @@ class Renewal:
     A partitioned or frozen leader may have been replaced without knowing it.  If it acknowledged a renewal,
     the new leader could expire the lease earlier than the client expects.  So the constructor renews the
     leases, the caller then makes a linearizable read, and ``finish`` checks that the term is unchanged.  That
-    proves that there was no other leader when the read began.
+    proves that there was no other leader when the read began.  A follower's term can replace the read; see
+    ``Calls.ask_leader``.
 
     A later leader restarts each lease with its full TTL, unless the log has a *checkpoint* of the lease's
     remaining time.  An old checkpoint would undo the renewal, so before the read the caller must delete the
@@ -298,6 +299,7 @@ class Requests:
             if term > self._applied_term:
                 self._applied_term = term
                 has_more_work = proposals.term_passed(term) or has_more_work
+                has_more_work = reads.ask_again_beyond(self._replica.node.commit_index) or has_more_work
         reads.applied(self._replica.applied_index)
         return has_more_work
 
@@ -313,4 +315,5 @@ class Requests:
     def skipped(self, metadata: SnapshotMetadata) -> None:
         """Stop waiting for entries that an installed snapshot has replaced."""
         self._proposals.skipped_to(metadata.term)
+        self._reads.ask_again_beyond(self._replica.node.commit_index)
         self._reads.applied(metadata.index)

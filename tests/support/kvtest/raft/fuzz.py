@@ -44,6 +44,7 @@ class RaftFuzz:
         self.world = World(
             range(1, plan.voters + 1),
             random_ticks=self.rng.randint,
+            takes_sync_notices=lambda _: True,
             pre_vote=plan.pre_vote,
             check_quorum=plan.check_quorum,
             max_inflight_messages=4,

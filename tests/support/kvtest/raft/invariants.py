@@ -13,6 +13,7 @@ from kvnode.raft.messages import (
     AppendEntriesResponse,
     Message,
     RequestVoteResponse,
+    SyncNotice,
     TimeoutNow,
 )
 from kvnode.raft.quorum import majority
@@ -50,11 +51,15 @@ class RaftChecker:
     """For each candidate and term, the members that would vote for it."""
     handed_over: set[tuple[MemberId, int]] = field(default_factory=set)
     """Members that a leader told to campaign, each with the leader's term."""
+    notices: dict[tuple[MemberId, int, int], tuple[MemberId, ...]] = field(default_factory=dict)
+    """For the receiver, term and index of each sync notice, the voters that its sender counted."""
 
     def ready_made(self, node: RawNode, ready: Ready) -> None:
         """Check a Ready as it leaves the core."""
         for message in ready.messages:
             self.message_sent(message)
+            if isinstance(message, SyncNotice):
+                self.notices[message.to_id, message.term, message.index] = node.conf_state.voters
         for event in ready.events:
             if isinstance(event, BecameCandidate):
                 self._campaign_is_wanted(node, event.term)
@@ -168,11 +173,14 @@ class RaftChecker:
         for index in range(max(seen + 1, log.first_index), node.commit_index + 1):
             term = log.term(index)
             if index not in self.committed and node.role is Role.LEADER:
-                self._durable_on_majority(node, index, term)
+                self._durable_on_majority(node.conf_state.voters, index, term)
                 if log.term(node.commit_index) != node.term:
                     raise InvariantBrokenError(
                         f"leader {node.member_id} of term {node.term} commits {index} of term {term}"
                     )
+            elif index not in self.committed and node._state.notified_index:
+                voters = self.notices[node.member_id, node.term, node._state.notified_index]
+                self._durable_on_majority(voters, index, term)
             self.commit_terms.setdefault(index, node.term)
             if self.committed.setdefault(index, term) != term:
                 raise InvariantBrokenError(
@@ -181,8 +189,7 @@ class RaftChecker:
         self.commit_seen[node.member_id] = node.commit_index
         self.max_committed = max(self.max_committed, node.commit_index)
 
-    def _durable_on_majority(self, node: RawNode, index: int, term: int) -> None:
-        voters = node.conf_state.voters
+    def _durable_on_majority(self, voters: tuple[MemberId, ...], index: int, term: int) -> None:
         holders = [voter for voter in voters if self._holds(voter, index, term)]
         if 2 * len(holders) <= len(voters):
             raise InvariantBrokenError(

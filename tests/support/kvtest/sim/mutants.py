@@ -357,11 +357,11 @@ MUTANTS = (
         "read-unconfirmed",
         "answers linearizable reads without confirming that it still leads",
         "kvnode.raft.read_index:start",
-        "reads.add(state.log.commit_index, read)",
+        "reads.add(state.visible_index(), read)",
         "if read.from_id == state.member_id:\n"
         "        state.read_states.append(ReadState(state.log.commit_index, read.context))\n"
         "        return\n"
-        "    reads.add(state.log.commit_index, read)",
+        "    reads.add(state.visible_index(), read)",
         "frozen-leaders",
     ),
     Mutant(
@@ -376,7 +376,7 @@ MUTANTS = (
         "reader-reads-what-it-has",
         "as leader, confirms a reader's reads at the last entry that the reader has",
         "kvnode.raft.read_index:start",
-        "reads.add(state.log.commit_index, read)",
+        "reads.add(state.visible_index(), read)",
         "asker = state.tracker.progress.get(read.from_id)\n"
         "    is_learner = asker is not None and asker.is_learner\n"
         "    reads.add(min(asker.match_index, state.log.commit_index) if is_learner"
@@ -421,6 +421,38 @@ MUTANTS = (
         "count = self._rounds.get(context, 0)",
         "count = len(self._asked)",
         "bad-network",
+    ),
+    # Sync notices.
+    Mutant(
+        "notice-before-own-disk",
+        "as leader, lets a follower commit what only that follower has stored",
+        "kvnode.raft.replication:flush",
+        "if state.notified_index > state.log.commit_index:\n        sync_notices.send(state)",
+        "stable_index, state.log.stable_index = state.log.stable_index, last_index\n"
+        "    sync_notices.send(state)\n"
+        "    state.log.stable_index = stable_index",
+    ),
+    Mutant(
+        "notice-commits-at-once",
+        "commits after a sync notice without waiting for its own disk",
+        "kvnode.raft.sync_notices:commit_if_synced",
+        " <= log.stable_index",
+        "",
+    ),
+    Mutant(
+        "notice-among-five",
+        "as leader, lets a follower commit although the two are no majority",
+        "kvnode.raft.sync_notices:send",
+        "state.is_quorum_with(to_id)",
+        "state.committed_in_term()",
+        "five-members",
+    ),
+    Mutant(
+        "read-behind-notice",
+        "as leader, confirms reads at its commit index although a follower may be ahead",
+        "kvnode.raft.state:RaftState.visible_index",
+        "max(index, self.notified_index)",
+        "index",
     ),
     # Applying.
     Mutant(
