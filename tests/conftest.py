@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, settings
 from kvtest import forks
 from kvtest.effort import IS_THOROUGH, effort
 
-pytest_plugins = [f"kvtest.suite.{name}" for name in ("costs", "outside", "patches", "patience", "slices")]
+pytest_plugins = [f"kvtest.suite.{name}" for name in ("costs", "outside", "passes", "patches", "patience")]
 
 # Many containers set this. Every process of a test would then compile all its imports again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -44,7 +44,7 @@ if FORM == "compiled" and not is_compiled():
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-#: Only `make nightly` tries other random input, so a failure of `make test` comes from a change.
+#: Only the job `soak` tries other random input, so a failure of `make test` comes from a change.
 SEED = os.environ.get("SEED", "1") if IS_THOROUGH else "1"
 
 # On a busy machine, every example may take long.
@@ -91,7 +91,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.fixture
 def seed_offset() -> int:
-    """What a test adds to its seeds, so that each `make nightly` tries others. It is 0 in all other runs."""
+    """What a test adds to its seeds, so that each soak tries others. It is 0 in all other runs."""
     return 1000 * (int(SEED) - 1)
 
 

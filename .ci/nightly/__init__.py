@@ -1,1 +1,1 @@
-"""`make nightly`: the tests and hunts that are too long for CI, in slices of at most 20 minutes."""
+"""`make green` and `make nightly`: the tests that are too long for CI. They run only what is due."""

@@ -1,58 +1,44 @@
-"""Runs and lists the slices of `make nightly`."""
+"""Runs the steps of jobs.toml that are due, or lists them."""
 
 import argparse
-import json
 import os
 import re
 import signal
-import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from math import inf
 from pathlib import Path
 
-from nightly.parts import ROOT, Slice, queues, read_parts, select
+from nightly.jobs import Step, read_steps, select
 from nightly.results import Results
 from nightly.runner import Runner
 
-#: With one of these variables, a part runs fewer tests, or tests something other than this commit.
+ROOT = Path(__file__).resolve().parents[2]
+#: With one of these variables, a step runs other tests, or tests something other than this checkout.
 NARROWING = re.compile(
-    r"APPS|ARGS|FORMER|KUBECONFIG|KUBE_VERSION|KVNODE_PURE|MARKS|MEMBERS|MYPYC_OPT_LEVEL|ONLY|PYTEST_ADDOPTS"
-    r"|PLANT|REPLAY|REQUESTS|STORY|SUBJECT|YEARS|(E2E|KVOPERATOR|RAFT)_.*"
+    r"FORMER|KUBECONFIG|KUBE_VERSION|KVNODE_PURE|MEMBERS|MYPYC_OPT_LEVEL|ONLY|PLANT|PYTEST_ADDOPTS"
+    r"|RATE|REPLAY|ROUNDS|SEED|STORY|SUBJECT|YEARS|(E2E|KVOPERATOR|RAFT)_.*"
     r"|KVTEST_(?!CHROMIUM|NO_SKIPS|THOROUGH).*"
 )
 
 
-def _git(*arguments: str) -> str:
-    """Return the output, which is empty after an error."""
-    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True).stdout.strip()
+def _print_due(steps: Sequence[Step], due: Sequence[Step]) -> None:
+    def describe(step: Step) -> str:
+        return f"{step.title} (files: {len(step.files)})" if step.is_partial else step.title
+
+    for job, is_green in {step.job: step.green for step in steps}.items():
+        left = ", ".join(describe(step) for step in due if step.job == job)
+        print(f"make {'green' if is_green else 'nightly':9}{job:12}{f'due: {left}' if left else 'passed'}")
 
 
-def _tested_commit() -> str:
-    """Return the last commit, or "" if this run tests less than all of it, or something else."""
-    tested_files = ":!.ci/nightly/results.json"  # so results can be committed during a run
-    differences = sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name))
-    if _git("status", "--porcelain", tested_files):
-        differences.append("uncommitted changes")
-    if differences:
-        print(f"A run with {', '.join(differences)} is not recorded.", file=sys.stderr)
-        return ""
-    return _git("log", "-1", "--format=%H", "--", tested_files)[:8]
+def _run(steps: Sequence[Step], results: Results, *, again: bool) -> bool:
+    if narrowing := sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name)):
+        print(f"A run with {', '.join(narrowing)} is not recorded.", flush=True)
+    elif not again and not (steps := results.due(steps)):
+        print("All of these steps have passed. AGAIN=1 runs them anyway.")
+        return True
+    runner = Runner(ROOT, results, is_recorded=not narrowing)
 
-
-def _print_unproven(slices: Sequence[Slice], results: Results) -> None:
-    from kvtest.released import RELEASES  # not at the top: other actions run without an environment
-
-    if not _git("log", "-1", RELEASES[-1]):
-        print("Without the git history, it is unknown which slices have passed since the last release.")
-        return
-    since = _git("rev-list", f"{RELEASES[-1]}..HEAD").split()
-    if names := [slice_.name for slice_ in slices if not results.has_passed(slice_, since)]:
-        print(f"These slices of `make nightly` haven't passed since the release {RELEASES[-1]}:", *names)
-
-
-def _stop_on_signals(runner: Runner) -> None:
     def stop(*_: object) -> None:
         runner.stop()
         with suppress(OSError):  # after SIGHUP, the terminal is gone
@@ -62,39 +48,32 @@ def _stop_on_signals(runner: Runner) -> None:
     signal.signal(signal.SIGTERM, stop)
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup ignores it
         signal.signal(signal.SIGHUP, stop)
+    if not runner.run(steps):
+        return False
+    if not narrowing and (edited := results.due(steps)):
+        print("Edited during the run, and so still due:", *(step.name for step in edited))
+        return False
+    return True
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m nightly", description=__doc__)
-    parser.add_argument("action", choices=["run", "due", "list", "unproven", "matrix", "packages"])
-    parser.add_argument("names", nargs="*", help="classes, parts or slices; the default is all (PART=)")
-    parser.add_argument("--seed", type=int, help="the default is a new one, or the one that failed (SEED=)")
-    parser.add_argument("--minutes", type=float, default=inf, help="the time for all slices (MINUTES=)")
-    parser.add_argument("--release", action="store_true", help="only the parts that a release waits for")
+    parser.add_argument("action", choices=["run", "due", "packages"])
+    parser.add_argument("names", nargs="*", help="jobs, steps, green or nightly; the default is all (NAME=)")
+    parser.add_argument("--again", action="store_true", help="also run what has passed (AGAIN=1)")
     options = parser.parse_args()
-    slices = select(read_parts(Path(__file__).with_name("parts.toml")), options.names)
-    slices = [slice_ for slice_ in slices if slice_.part.gates_release or not options.release]
-    results = Results(Path(__file__).with_name("results.json"))
-
-    if options.action == "matrix":
-        print(json.dumps(sorted({slice_.part.name for slice_ in slices})))
-    elif options.action == "packages":
-        print(*sorted({package for slice_ in slices for package in slice_.part.packages}))
-    elif options.action == "list":
-        for slice_ in slices:
-            print(f"{slice_.name:22}{slice_.part.kind:10}{results.of(slice_) or 'no recorded run'}")
-        total_s = results.seconds(slices)
-        shared_s = [results.seconds(queue) for queue in queues([s for s in slices if not s.part.alone])]
-        run_s = total_s - sum(shared_s) + max(shared_s, default=0)
-        print(f"These runs took {total_s / 60:.0f} minutes, or {run_s / 60:.0f} with the queues in parallel.")
-    elif options.action == "unproven":
-        _print_unproven(slices, results)
-    else:
-        ordered = [results.oldest_first(slices)] if options.action == "due" else queues(slices)
-        runner = Runner(results, _tested_commit, options.seed)
-        _stop_on_signals(runner)
-        return 0 if runner.run(*ordered, budget_s=60 * options.minutes) else 1
-    return 0
+    all_steps = read_steps(ROOT)
+    steps = select(all_steps, options.names)
+    if options.action == "packages":
+        print(*sorted({package for step in steps for package in step.packages}))
+        return 0
+    results = Results(Path(os.environ.get("KUBE_DIR") or "/var/tmp/kube", "results"), ROOT)
+    if options.action == "due":
+        _print_due(steps, due := results.due(steps))
+        return int(bool(due))
+    is_passed = _run(steps, results, again=options.again)
+    results.end_soak_if_passed(all_steps)
+    return int(not is_passed)
 
 
 if __name__ == "__main__":

@@ -1,66 +1,58 @@
-"""The last result of each slice, in results.json."""
+"""What has passed on this machine: an empty file for each pass, named by the hash of its inputs."""
 
-import fcntl
-import json
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+import random
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import NamedTuple
 
-from nightly.parts import Slice
+from nightly.inputs import Checkout
+from nightly.jobs import SOAK, Step
 
-
-class Result(NamedTuple):
-    #: Empty if the run says nothing about a commit, or passed over a failed seed. It isn't recorded then.
-    commit: str
-    #: Why the slice failed; empty if it passed.
-    failure: str
-    seconds: int
-    seed: int
-    #: When it ended, in ISO 8601 and UTC.
-    time: str
-
-    @property
-    def outcome(self) -> str:
-        return (self.failure or "passed") + ("" if self.commit else " (not recorded)")
-
-    def __str__(self) -> str:
-        return f"{self.outcome} on {self.time[:10]} at {self.commit}, in {self.seconds} s"
+#: Steps multiply a seed by their number of runs, and the product must fit into 32 bits.
+_SEEDS = 100_000
 
 
 class Results:
-    """Reads the file at each use, because another queue or run may write to it."""
+    """The results for the checkout as it was when this object was made."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    def __init__(self, folder: Path, root: Path) -> None:
+        self._folder, self._root, self._checkout = folder, root, Checkout(root)
+        self._soak_seed = folder / "soak-seed"
 
-    def of(self, slice_: Slice) -> Result | None:
-        with self._locked():
-            fields = json.loads(self._path.read_text()).get(slice_.name)
-        return Result(**fields) if fields else None
+    def due(self, steps: Sequence[Step]) -> list[Step]:
+        """The steps that haven't passed, each with only the files that haven't."""
+        due = []
+        for step in steps:
+            left = [file for file in step.files or [""] if not self._path(step, file).exists()]
+            if left:
+                is_partial = len(left) < len(step.files)
+                due.append(replace(step, files=left, is_partial=True) if is_partial else step)
+        return due
 
-    def record(self, slice_: Slice, result: Result) -> None:
-        with self._locked():
-            results = json.loads(self._path.read_text()) | {slice_.name: result._asdict()}
-            self._path.write_text(json.dumps(results, indent=2, sort_keys=True) + "\n")
+    def record(self, step: Step, files: Iterable[str]) -> None:
+        """Record that these files have passed. "" stands for a command."""
+        self._folder.mkdir(parents=True, exist_ok=True)
+        now = Checkout(self._root)
+        for file in files:
+            if now.key(step, file) == self._checkout.key(step, file):  # or else, which version has run?
+                self._path(step, file).touch()
 
-    def seconds(self, slices: Sequence[Slice]) -> int:
-        return sum(result.seconds for result in map(self.of, slices) if result)
+    def forget(self, step: Step) -> None:
+        for file in step.files or [""]:
+            self._path(step, file).unlink(missing_ok=True)
 
-    def oldest_first(self, slices: Sequence[Slice]) -> list[Slice]:
-        """Slices that have never run come before all others."""
-        return sorted(slices, key=lambda slice_: result.time if (result := self.of(slice_)) else "")
+    def seed(self, step: Step) -> int:
+        """The soak keeps its seed until all its steps have passed, so a luckier one can't hide a failure."""
+        if step.job != SOAK:
+            return 1
+        if not self._soak_seed.exists():
+            self._folder.mkdir(parents=True, exist_ok=True)
+            self._soak_seed.write_text(str(random.randrange(2, _SEEDS)))
+        return int(self._soak_seed.read_text())
 
-    def has_passed(self, slice_: Slice, commits: Iterable[str]) -> bool:
-        result = self.of(slice_)
-        return (
-            result is not None
-            and not result.failure
-            and any(each.startswith(result.commit) for each in commits)
-        )
+    def end_soak_if_passed(self, steps: Sequence[Step]) -> None:
+        if not self.due([step for step in steps if step.job == SOAK]):
+            self._soak_seed.unlink(missing_ok=True)
 
-    @contextmanager
-    def _locked(self) -> Iterator[None]:
-        with self._path.open() as file:
-            fcntl.flock(file, fcntl.LOCK_EX)
-            yield
+    def _path(self, step: Step, file: str) -> Path:
+        return self._folder / self._checkout.key(step, file)

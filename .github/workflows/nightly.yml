@@ -1,4 +1,4 @@
-# Runs every job of `make nightly` on its own runner. At night, the randomized tests get new seeds.
+# Runs each job of .ci/nightly/jobs.toml on its own runner. A runner has no earlier results, so it runs every step.
 name: Nightly
 
 on:
@@ -8,7 +8,7 @@ on:
   workflow_call:
     inputs:
       release:
-        description: Run only the jobs that a release waits for, with fixed seeds
+        description: Leave out the jobs that depend on chance or on a quiet machine
         type: boolean
         default: true
 
@@ -16,33 +16,21 @@ permissions:
   contents: read
 
 jobs:
-  list:
+  job:
+    name: ${{ matrix.job }}
     # A week of nights would use up a month's free minutes of a private repository.
     if: github.event_name != 'schedule' || vars.RUN_NIGHTLY == 'true'
-    runs-on: ubuntu-24.04
-    outputs:
-      parts: ${{ steps.list.outputs.parts }}
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - id: list
-        run: |
-          parts=$(cd .ci && python3 -m nightly matrix ${{ inputs.release && '--release' || '' }})
-          echo "parts=$parts" >> "$GITHUB_OUTPUT"
-
-  part:
-    name: ${{ matrix.part }}
-    needs: list
     strategy:
       fail-fast: false
       matrix:
-        part: ${{ fromJSON(needs.list.outputs.parts) }}
+        job: >-
+          ${{ fromJSON(inputs.release
+          && '["simulation", "processes", "kubernetes", "packaging", "ecosystem"]'
+          || '["simulation", "processes", "kubernetes", "packaging", "ecosystem", "timing", "soak"]') }}
     env:
-      PART: ${{ matrix.part }}
-      SEED: ${{ inputs.release && '0' || '' }}
+      JOB: ${{ matrix.job }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 300
     # .ci/run needs root on Debian. The test cluster creates network namespaces, and its overlay mounts can't be nested in the container's.
     container:
       image: golang:1.26-bookworm

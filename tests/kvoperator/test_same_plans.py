@@ -1,4 +1,4 @@
-"""`make same-plans` notices a planner that decides differently."""
+"""`make hunt NAME=same-plans` notices a planner that decides differently."""
 
 from dataclasses import replace
 

@@ -24,9 +24,9 @@ BOTH_TRANSPORTS = (
     "range_stream",
     "watch_service",
 )
-#: The others run with grpcio only in `make nightly`. This one has both unary calls and streams.
+#: The others run with grpcio only in nightly jobs. This one has both unary calls and streams.
 ALWAYS_BOTH = "lease_service"
-#: All tests also run from these powers of two in `make nightly`, and some files from the last in every run.
+#: All tests also run from these powers of two in nightly jobs, and some files from the last in every run.
 HIGH_REVISION_BITS = (37, 53)
 ALWAYS_HIGH = ("from_disk", "kv_service", "election_service")
 

@@ -68,7 +68,7 @@ NOT_RUN = {
         "it would run this test; .ci/run runs it"
     ),
     "CC=none pip install .   # without CC=none, this compiles the member for speed, which takes minutes": (
-        "it would install another environment; the nightly part `release` does that"
+        "it would install another environment; the step `packaging/release` does that"
     ),
     "make check     # lint, types and the fast tests": "it would run this test; .ci/run runs it",
     "docker build --target node -t registry.example.com/kvcluster-node:0.10.0 .": (

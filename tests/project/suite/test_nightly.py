@@ -1,4 +1,4 @@
-"""`make nightly` leaves no test out, and records what has run."""
+"""The nightly jobs leave no test out, and run what is due."""
 
 import json
 import os
@@ -10,168 +10,292 @@ import sys
 from pathlib import Path
 
 import pytest
-from kvtest.documents import ROOT, called_targets, make_targets
-from kvtest.released import RELEASES
-from nightly.parts import Part, queues, read_parts, select
-from nightly.results import Result, Results
+import yaml
+from kvtest.documents import ROOT, called_targets, documents, make_targets
+from nightly.inputs import Checkout
+from nightly.jobs import TABLE, read_steps, select
+from nightly.results import Results
 from nightly.runner import Runner
 
-PARTS = read_parts(ROOT / ".ci/nightly/parts.toml")
+STEPS = read_steps(ROOT)
+#: A test that notes its run, and fails while a file with its name exists.
+TEST = """
+import os, pytest
+@pytest.mark.nightly
+def test_it():
+    print("{0}", file=open("build/ran", "a"), flush=True)
+    assert not os.path.exists("build/{0}-fails")
+"""
 
 
-@pytest.fixture
-def record(tmp_path: Path) -> Results:
-    (tmp_path / "results.json").write_text("{}")
-    return Results(tmp_path / "results.json")
+class Project:
+    """A checkout with the real runner, whose lab only notes its calls."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        shutil.copytree(ROOT / ".ci/nightly", root / ".ci/nightly")
+        self.write("build/ran", "")
+        self.write(".gitignore", "build\n.*_cache\n.hypothesis\n__pycache__")
+        self.write("pytest.ini", "[pytest]\nmarkers = nightly")
+        self.write("tests/tools/kube/kube", f"#!/bin/sh\n[ $1 = build ] || echo $1 >> {root}/build/ran")
+        subprocess.run(["git", "init", "--quiet", root], check=True)
+
+    def write(self, name: str, text: str) -> None:
+        (path := self.root / name).parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text + "\n")
+        path.chmod(0o755)
+
+    def define(self, **jobs: str) -> None:
+        self.write(TABLE, "\n".join(f"[{job}]\ncompiled = false\n{steps}" for job, steps in jobs.items()))
+
+    def start(self, *arguments: str, **variables: str) -> subprocess.Popen[bytes]:
+        environment = {
+            "PATH": os.environ["PATH"],
+            "KUBE_DIR": str(self.root / "build"),
+            "JOBS": "0",
+            "PYTHONPATH": os.pathsep.join([str(self.root / ".ci"), *sys.path]),
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            "PYTEST_PLUGINS": "kvtest.suite.passes,xdist.plugin,_hypothesis_pytestplugin",
+        }
+        command = [sys.executable, "-m", "nightly", *arguments]
+        return subprocess.Popen(command, cwd=self.root, env=environment | variables)
+
+    def run(self, *arguments: str, **variables: str) -> tuple[bool, list[str]]:
+        """Whether the run has passed, and what its steps have noted."""
+        self.write("build/ran", "")
+        status = self.start("run", *arguments, **variables).wait()
+        return status == 0, (self.root / "build/ran").read_text().split()
+
+    def results(self) -> Results:
+        return Results(self.root / "build/results", self.root)
+
+    def due(self) -> list[str]:
+        steps = self.results().due(read_steps(self.root))
+        return [Path(name).stem for step in steps for name in step.files or [step.title]]
 
 
-def part(name: str, run: str, **fields: object) -> Part:
-    return Part(name, run=run, compiled=False, **fields)
+@pytest.fixture(params=[pytest.param(None, marks=pytest.mark.outside, id="git")])
+def project(tmp_path: Path) -> Project:
+    return Project(tmp_path)
 
 
-def copy_runner(root, parts):
-    folder = shutil.copytree(ROOT / ".ci/nightly", root / ".ci/nightly")
-    (folder / "parts.toml").write_text(parts)
-    (folder / "results.json").write_text("{}")
-    return folder
-
-
-def test_every_test_file_is_in_one_part_that_can_run_it(pytestconfig: pytest.Config) -> None:
+def test_every_test_file_is_in_one_step_that_can_run_it(pytestconfig: pytest.Config) -> None:
     files = [
         path for pattern in pytestconfig.getini("python_files") for path in ROOT.glob(f"tests/**/{pattern}")
     ]
-    assert sorted(ROOT / file for each in PARTS for file in each.files) == sorted(files)
-    for each in PARTS:
-        assert each.files or each.run, f"{each.name} has no tests"
-        assert all(("/e2e/" in file) == each.is_on_kubernetes for file in each.files)
-        assert not each.groups or len(" ".join(each.groups).split()) == len(each.files)
-        is_filtered = re.search(r"pytest.* -(k|m(?! nightly )) ", each.command)
-        assert not (each.files and is_filtered), "that would leave out tests that CI doesn't run"
-        assert not each.deterministic or not (each.prepare or each.packages or each.is_on_kubernetes)
-        assert each.slices == 1 or not each.files or "--slice" in each.command
-        assert each.uses_containers or not re.search("docker|images", each.run + each.prepare)
+    assert sorted(ROOT / file for step in STEPS if not step.reruns for file in step.files) == sorted(files)
+    assert len({step.name for step in STEPS}) == len(STEPS)
+    for step in STEPS:
+        assert bool(step.files) == ("$PYTEST" in step.command), step.name
+        assert all(("/e2e/" in file) == step.is_on_kubernetes for file in step.files)
+        assert not step.groups or len(step.patterns) == len(step.files)
+        is_filtered = re.search(r"PYTEST.* -(k|m(?! nightly$)) ", step.command)
+        assert step.reruns or not is_filtered, "that would leave out tests that CI doesn't run"
 
 
-def test_the_parts_call_every_hunt_and_only_targets_that_exist() -> None:
-    called = called_targets("\n".join(step for each in PARTS for step in (each.run, *each.preparation)))
+def test_the_jobs_call_every_hunt_and_only_targets_that_exist() -> None:
+    called = called_targets("\n".join(command for step in STEPS for command in (step.run, *step.preparation)))
     assert called <= make_targets()
-    hunts = {name for name in make_targets() if name.startswith("hunt-")}
-    assert called >= hunts - {"hunt-mutants"} | {"compat", "apps"}  # the part `mutants` runs them as tests
+    hunts = {name for name in make_targets() if name.startswith("hunt ")}
+    assert hunts - called == {"hunt list", "hunt same-plans", "hunt mutants"}  # tests run the last two
 
 
-def test_a_release_waits_for_no_hunt_that_depends_on_chance() -> None:
-    awaited = {each.name for each in PARTS if each.gates_release}
-    assert awaited >= {"sim", "mutants", "kube-upgrade", "release"}
-    assert awaited.isdisjoint({"chaos", "fuzz", "careless", "comparison"})
-
-
-def test_the_recorded_slices_exist() -> None:
-    recorded = json.loads((ROOT / ".ci/nightly/results.json").read_text())
-    assert set(recorded) <= {each.name for each in select(PARTS)}
-
-
-def test_failures_are_recorded_too_and_replace_a_pass(record):
-    assert Runner(record, lambda: "a").run(select([part("some", "true", slices=3)]))
-    slices = select([part("unprepared", "true", prepare="false"), part("some", "[ $SLICE != 2 ]", slices=3)])
-    assert not Runner(record, lambda: "b").run(slices)
-    assert [record.of(each).failure for each in slices] == ["could not be prepared", "", "failed", ""]
-    assert [record.has_passed(each, ["a", "b"]) for each in slices] == [False, True, False, True]
-    assert not record.has_passed(slices[1], ["a", "c"])
-
-
-def test_the_oldest_slices_run_until_the_next_does_not_fit(record, tmp_path):
-    slices = select([part("hunt", f"echo $SLICE >> {tmp_path}/order", slices=4)])
-    for each, year, seconds in zip(slices, (2003, 2002, 2001), (1, 5000, 1), strict=False):
-        record.record(each, Result("a", "", seconds, 0, f"{year}-01-01T00:00:00+00:00"))
-    for budget_s, order in (3600, "4 3"), (0, "4 3 2"):
-        assert Runner(record, lambda: "b").run(record.oldest_first(slices), budget_s=budget_s)
-        assert (tmp_path / "order").read_text().split() == order.split()
-
-
-def test_each_run_draws_a_new_seed_and_records_it(record, tmp_path):
-    [hunt], recorded = select([part("hunt", f"echo $((SEED - SLICE)) >> {tmp_path}/seeds")]), []
-    for _ in range(4):
-        assert Runner(record, lambda: "a").run([hunt])
-        recorded.append(str(record.of(hunt).seed))
-    assert (tmp_path / "seeds").read_text().split() == recorded
-    assert len(set(recorded)) > 1
-
-
-def test_a_failed_seed_is_repeated_until_it_passes(record, tmp_path):
-    [hunt] = select([part("hunt", f"[ $((SEED - SLICE)) != 7 -o -e {tmp_path}/mended ]")])
-    assert not Runner(record, lambda: "a", seed=7).run([hunt])
-    assert Runner(record, lambda: "a", seed=8).run([hunt])
-    assert not Runner(record, lambda: "a").run([hunt])
-    (tmp_path / "mended").touch()
-    assert Runner(record, lambda: "b").run([hunt])
-    assert (record.of(hunt).seed, record.has_passed(hunt, ["b"])) == (7, True)
-
-
-def test_each_part_has_one_of_three_classes():
-    assert select(PARTS, ["green", "inputs", "rotation"]) == select(PARTS)
-    green = {each.part.name for each in select(PARTS, ["green"])}
-    assert green >= {"sim", "comparison", "access", "kube-upgrade"}
-    assert green.isdisjoint({"aging", "windows"})
+def test_the_documents_and_the_workflow_name_the_jobs_and_steps() -> None:
+    jobs = {step.job for step in STEPS}
+    text = "".join(path.read_text() for path in documents())
+    assert set(re.findall(rf"[`=]((?:{'|'.join(jobs)})/[a-z-]+)`", text)) <= {step.name for step in STEPS}
+    workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
+    lists = re.findall(r"\[.*?\]", workflow["jobs"]["job"]["strategy"]["matrix"]["job"])
+    assert [set(json.loads(each)) for each in lists] == [jobs - {"soak", "timing"}, jobs]
 
 
 @pytest.mark.outside
-def test_only_a_whole_run_of_a_commit_counts_for_a_release(tmp_path):
-    folder = copy_runner(tmp_path, '[quick]\nrun = "$MEANWHILE"\ncompiled = false\nslices = 2')
-
-    def run(command, **variables):
-        done = subprocess.run(
-            command, shell=True, cwd=folder.parent, env=variables, capture_output=True, text=True
-        )
-        assert done.returncode == 0, done
-        return done.stdout + done.stderr
-
-    nightly = f"{sys.executable} -B -m nightly"
-    run("git init .. && git add .")
-    assert "with uncommitted changes is not recorded" in run(f"{nightly} run")
-    assert "Without the git history" in run(f"{nightly} unproven")
-    commit = "git -c user.name=test -c user.email=test@localhost commit --all -m text"
-    run(f"{commit} && git tag {RELEASES[-1]} && {nightly} run && {commit}")
-    run(f"echo >> nightly/parts.toml && {commit}")
-    for name in "ONLY", "FORMER", "RAFT_SEEDS", "KVTEST_OBJECTS":
-        assert f"with {name} is not recorded" in run(f"{nightly} run", **{name: "1"})
-    assert run(f"{nightly} unproven").endswith(": quick/1 quick/2\n")
-    run(f"{nightly} due --minutes 0")
-    assert run(f"{nightly} unproven").endswith(": quick/2\n")
-    recorded = run(f"{nightly} run quick/2", MEANWHILE=commit)  # only the results have changed
-    assert recorded.endswith(": passed\n")
-    assert run(f"{nightly} unproven") == ""
+def test_green_depends_on_the_whole_product_and_the_other_steps_on_files_that_exist() -> None:
+    checkout, patterns = Checkout(ROOT), {pattern for step in STEPS for pattern in step.inputs}
+    assert "kubernetes/flux" in {step.name for step in select(STEPS, ["green"])}
+    assert all(step.green != bool(step.inputs) for step in STEPS)
+    assert [pattern for pattern in patterns if not checkout.matching(pattern)] == []
 
 
-def test_nothing_is_recorded_once_the_checkout_has_changed(record, tmp_path, capsys):
-    (head := tmp_path / "head").write_text("a")
-    slices = select([part(str(index), f"printf {commit} > {head}") for index, commit in enumerate("aba")])
-    assert Runner(record, head.read_text).run(slices)
-    assert [bool(record.of(each)) for each in slices] == [True, False, False]
-    assert capsys.readouterr().out.endswith("passed (not recorded)\n")
+@pytest.mark.outside
+def test_the_changelog_makes_no_command_and_no_test_on_kubernetes_due(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    before, read = Checkout(ROOT), Path.read_bytes
+    monkeypatch.setattr(Path, "read_bytes", lambda path: b"" if path.name == "CHANGELOG.md" else read(path))
+    after = Checkout(ROOT)
+    for step in STEPS:
+        for file in step.files if step.is_on_kubernetes else [""]:
+            assert before.key(step, file) == after.key(step, file), step.name
 
 
-def test_a_change_of_the_checkout_hides_no_failure_of_a_running_slice(record, tmp_path):
-    (head := tmp_path / "head").write_text("a")
-    running, later = select([part("hunt", f"printf b > {head}; false", slices=2)])
-    assert not Runner(record, head.read_text, seed=7).run([running, later])
-    assert (record.of(running).failure, record.of(running).seed) == ("failed", 7)
-    assert record.of(later) is None
-
-
-def test_a_slice_leaves_no_children(record, tmp_path):
-    run = f"exec 9> {tmp_path}/lock; flock 9; sleep 1000 &"
-    assert Runner(record, lambda: "a").run(select([part("parent", run, minutes=1, slices=2)]))
-
-
-def test_a_slice_that_takes_too_long_fails(record: Results, capsys: pytest.CaptureFixture[str]) -> None:
-    assert not Runner(record, lambda: "a").run(select([part("endless", "exec sleep 1000", minutes=0.002)]))
-    assert "ran past the time limit" in capsys.readouterr().out
-
-
-@pytest.mark.parametrize("name", ["nothing", "sim/0", "sim/99"])
+@pytest.mark.parametrize("name", ["nothing", "sim", "simulation/nothing"])
 def test_an_unknown_name_is_refused(name: str) -> None:
-    with pytest.raises(SystemExit, match=f"no part or slice {name}"):
-        select(PARTS, [name])
+    with pytest.raises(SystemExit, match=f"no job or step {name}"):
+        select(STEPS, [name])
+
+
+@pytest.mark.parametrize("workers", ["0", "2"])
+def test_only_failed_and_edited_files_run_again(project: Project, workers: str) -> None:
+    project.define(job='all = { tests = ["*"] }')
+    for name in "bc":
+        project.write(f"tests/some/test_{name}.py", TEST.format(name))
+    project.write("tests/some/test_a.py", TEST.format("a") + "@pytest.mark.nightly\ndef test_later(): pass")
+    project.write("build/a-fails", "")
+    assert not project.run(JOBS=workers)[0]
+    assert project.due() == ["test_a"]
+    (project.root / "build/a-fails").unlink()
+    project.write("tests/some/test_c.py", TEST.format("edited"))
+    assert project.run() == (True, ["a", "edited"])
+    assert project.run() == (True, [])
+
+
+def test_a_step_fails_if_none_of_its_files_has_a_nightly_test(project: Project) -> None:
+    project.define(job='all = { tests = ["*"] }')
+    project.write("tests/some/test_a.py", "def test_for_ci(): pass")
+    assert project.run() == (False, [])
+    project.write("tests/some/test_b.py", TEST.format("b"))
+    assert project.run() == (True, ["b"])
+    project.write("tests/some/test_a.py", "def test_edited(): pass")
+    assert project.run() == (True, [])
+
+
+@pytest.mark.parametrize(
+    ("edited", "due"),
+    [
+        ("node/member.py", ["test_a", "test_b", "test_c", "sim"]),
+        ("tests/two/data.txt", ["test_a", "test_b", "test_c", "sim"]),
+        ("Dockerfile", ["test_a", "test_b", "test_c", "sim", "image"]),
+        ("tests/one/test_a.py", ["test_a", "test_b"]),
+        ("tests/one/test_b.py", ["test_b"]),
+        ("tests/two/conftest.py", ["test_c"]),
+        ("tests/support/kvtest/ports.py", ["test_a", "test_b", "sim"]),
+        ("tests/support/kvtest/buckets.py", ["test_c"]),
+        ("docs/guide.md", ["test_c"]),
+        ("tests/support/kvtest/unused.py", []),
+        ("CHANGELOG.md", []),
+    ],
+)
+def test_an_edit_makes_due_what_uses_the_file(project: Project, edited: str, due: list[str]) -> None:
+    project.define(
+        job='all = { tests = ["*"] }\nsim = { run = "make hunt NAME=sim" }',
+        packaging='image = { run = "true", inputs = ["Docker*"] }',
+    )
+    project.write("tests/tools/instruments.toml", "hunt.sim.run = '$PY -m kvtest.sim'")
+    project.write("tests/support/kvtest/sim/world.py", "from kvtest import (\n  other,\n  ports,\n)")
+    project.write("tests/one/test_a.py", "from kvtest.sim.world import World")
+    project.write("tests/one/test_b.py", "from .test_a import World")
+    project.write("tests/two/test_c.py", 'GUIDE = "docs/guide.md"')
+    project.write("tests/two/conftest.py", "import kvtest.buckets")
+    for step in read_steps(project.root):
+        project.results().record(step, step.files or [""])
+    assert project.due() == []
+    project.write(edited, "# edited")
+    assert project.due() == due
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_an_interrupted_run_ends_both_queues_and_resumes(project: Project, number: int) -> None:
+    wait = "echo $$ > build/{0}; [ -e build/go ] || exec sleep 1000"
+    project.define(
+        job=f"""first = {{ run = "echo first >> build/ran" }}
+        all = {{ tests = ["*"] }}
+        lab = {{ run = ": docker; {wait.format("lab")}" }}"""
+    )
+    project.write("tests/some/test_a.py", TEST.format("a"))
+    waits = f"    __import__('subprocess').run({wait.format('b')!r}, shell=True)"
+    project.write("tests/some/test_b.py", TEST.format("b") + waits)
+    pipes = [project.root / "build" / name for name in ("lab", "b")]
+    for pipe in pipes:
+        os.mkfifo(pipe)
+    with project.start("run") as runner:
+        pid, _ = (int(pipe.read_text()) for pipe in pipes)
+        runner.send_signal(number)
+    assert runner.returncode == 1
+    assert not Path(f"/proc/{pid}").exists()
+    assert project.due() == ["test_b", "lab"]
+    for pipe in pipes:
+        pipe.unlink()
+    project.write("build/go", "")
+    assert project.run() == (True, ["b"])
+
+
+def test_only_the_soak_draws_seeds_and_it_keeps_one_until_it_has_passed(project: Project) -> None:
+    project.define(
+        job='green = true\nhunt = { soak = true, run = "echo $SEED >> build/ran" }',
+        soak='inputs = ["releases"]\nlong = { run = "echo $SEED >> build/ran; [ -e build/mended ]" }',
+    )
+    assert project.run("green") == (True, ["1"])
+    is_passed, (seed, same) = project.run("nightly")
+    assert (is_passed, same) == (False, seed)
+    assert seed != "1"
+    assert project.run("soak/hunt", "--again") == (True, [seed])
+    project.write("build/mended", "")
+    assert project.run(SEED="0") == (True, ["0"] * 3)
+    assert project.start("due").wait() == 1
+    project.write("node/member.py", "# mended")
+    assert project.run("nightly") == (True, [seed])
+    assert not (project.root / "build/results/soak-seed").exists()
+    assert project.start("due", "nightly").wait() == 0
+
+
+def test_a_later_failure_cancels_a_pass(project: Project) -> None:
+    project.define(job='step = { run = "[ ! -e build/fails ]" }')
+    assert project.run()[0]
+    project.write("build/fails", "")
+    assert not project.run("--again")[0]
+    assert project.due() == ["step"]
+
+
+def test_a_narrowed_run_is_not_recorded(project: Project) -> None:
+    project.define(job='step = { run = "true" }')
+    for name in "ONLY", "RAFT_SEEDS", "KVTEST_OBJECTS":
+        assert project.run(**{name: "1"})[0]
+    assert project.due() == ["step"]
+
+
+def test_nothing_is_recorded_for_files_that_were_edited_during_the_run(project: Project) -> None:
+    project.define(job='edits = { run = "touch member.py" }\nlater = { run = "true" }')
+    assert not project.run()[0]
+    assert project.due() == ["edits", "later"]
+    (project.root / "member.py").unlink()
+    assert project.due() == ["edits", "later"]
+
+
+def test_a_step_leaves_no_children(project: Project) -> None:
+    step = '{ run = "exec 9> build/lock; flock 9; sleep 1000 &" }'
+    project.define(job=f"first = {step}\nsecond = {step}")
+    assert project.run()[0]
+
+
+def test_a_step_that_hangs_fails(project: Project, monkeypatch, capsys) -> None:
+    monkeypatch.setattr("nightly.runner.HANG_S", 0.1)
+    project.define(job='endless = { run = "exec sleep 1000" }')
+    assert not Runner(project.root, project.results()).run(read_steps(project.root))
+    assert "hung" in capsys.readouterr().out
+
+
+def test_steps_share_a_new_lab_until_one_fails_or_needs_none(project: Project) -> None:
+    steps = [f'{name} = {{ groups = ["{name}"] }}' for name in "abc"]
+    project.define(job="\n".join(['other = { run = "echo docker >> build/ran" }', *steps]))
+    script = "[ $1 = images ] && exit; echo $E2E_GROUPS >> build/ran; [ $E2E_KEEP -a $E2E_GROUPS != b ]"
+    project.write("tests/system/e2e/run", f"#!/bin/sh\n{script}")
+    for name in "abc":
+        project.write(f"tests/system/e2e/test_{name}.py", "")
+    assert project.run() == (False, ["down", "a", "b", "down", "c", "down", "docker"])
+
+
+def test_two_queues_follow_all_preparations_and_precede_a_step_that_needs_the_cores(project: Project) -> None:
+    os.mkfifo(project.root / "build/meeting")
+    project.define(
+        job="""timed = { run = "echo alone >> build/ran", alone = true }
+        lab = { run = ": docker; echo > build/meeting; echo shared >> build/ran" }
+        plain = { run = "cat build/meeting; echo shared >> build/ran", prepare = ["echo built >> build/ran"] }
+        late = { run = "false; true", prepare = ["echo built >> build/ran"] }
+        unprepared = { run = "true", prepare = ["false"] }"""
+    )
+    assert project.run() == (False, ["built", "shared", "shared", "alone"])
+    assert project.due() == ["late", "unprepared"]
 
 
 def test_ci_stops_a_stage_at_its_first_failure_and_runs_the_next(tmp_path: Path) -> None:
@@ -188,59 +312,3 @@ def test_ci_stops_a_stage_at_its_first_failure_and_runs_the_next(tmp_path: Path)
     assert run("e2e") == (0, ["e2e"])
     assert run("rest", "e2e") == (1, ["compiled", "e2e"])
     assert run("e2e", "misspelled") == (1, [])
-
-
-def test_slices_share_a_new_lab_until_one_fails_or_needs_none(record, tmp_path, monkeypatch):
-    scripts = {
-        "tests/tools/kube/kube": "[ $1 = build ] || echo $1 >> calls",
-        "tests/system/e2e/run": "[ $1 = images ] && exit; echo $SLICE >> calls; [ $E2E_KEEP -a $SLICE != 2 ]",
-    }
-    for name, script in scripts.items():
-        (tmp_path / name).parent.mkdir(parents=True)
-        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
-        (tmp_path / name).chmod(0o755)
-    monkeypatch.setattr("nightly.runner.ROOT", tmp_path)
-    for name in "E2E_KEEP", "KUBECONFIG":
-        monkeypatch.delenv(name, raising=False)
-    parts = [part("kube", "", files=["tests/system/e2e/x"], slices=3), part("other", "echo other >> calls")]
-    assert not Runner(record, lambda: "a").run(select(parts))
-    assert (tmp_path / "calls").read_text().split() == ["down", "1", "2", "down", "3", "down", "other"]
-
-
-def test_parts_with_containers_run_beside_the_others_after_all_preparations(record, tmp_path, monkeypatch):
-    monkeypatch.setattr("nightly.runner.ROOT", tmp_path)
-    os.mkfifo(tmp_path / "meeting")
-    parts = [
-        part("lab", "cat built > meeting", containers=True),
-        part("plain", "cat meeting >&2"),
-        part("late", "false; true", prepare="echo once >> built", slices=2),
-    ]
-    assert not Runner(record, lambda: "a").run(*queues(select(parts)))
-    assert [record.of(each).failure for each in select(parts)] == ["", "", "failed", "failed"]
-    assert (tmp_path / "build/nightly/plain-1.log").read_text() == "once\n"
-
-
-def test_a_part_that_needs_the_cores_runs_after_both_queues(record, tmp_path, monkeypatch):
-    monkeypatch.setattr("nightly.runner.ROOT", tmp_path)
-    os.mkfifo(tmp_path / "meeting")
-    parts = [
-        part("lab", "echo > meeting; echo shared >> order", containers=True),
-        part("timed", "echo alone >> order", alone=True),
-        part("plain", "cat meeting; echo shared >> order"),
-    ]
-    assert Runner(record, lambda: "a").run(*queues(select(parts)))
-    assert (tmp_path / "order").read_text().split() == ["shared", "shared", "alone"]
-
-
-@pytest.mark.outside
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_both_queues(tmp_path, number):
-    table = '[{0}]\nrun = "echo $$ > {0}; exec sleep 1000"\ncompiled = false\nslices = 2\ncontainers = {1}\n'
-    folder = copy_runner(tmp_path, table.format("lab", "true") + table.format("plain", "false"))
-    for name in "lab", "plain":
-        os.mkfifo(tmp_path / name)
-    with subprocess.Popen([sys.executable, "-m", "nightly", "run"], cwd=folder.parent) as runner:
-        pids = [int((tmp_path / name).read_text()) for name in ("lab", "plain")]
-        runner.send_signal(number)
-    assert runner.returncode == 1
-    assert not any(Path(f"/proc/{pid}").exists() for pid in pids)

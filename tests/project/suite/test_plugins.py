@@ -55,9 +55,13 @@ def test_a_test_that_may_skip_is_marked_or_fails(tmp_path: Path) -> None:
     assert left == {"value[number]": "PASSED", "plain": "PASSED", "hidden": "FAILED"}
 
 
-def test_each_test_is_in_one_slice(tmp_path: Path) -> None:
-    first, second = (outcomes(tmp_path, "slices", f"--slice={number}/2") for number in (1, 2))
-    assert 0 < len(first) < len(first) + len(second) == len(first | second) == 6
+def test_a_shared_fixture_that_fails_at_its_end_voids_all_passes(tmp_path: Path) -> None:
+    (tmp_path / "test_first.py").write_text("def test_first(): pass")
+    fixture = "import pytest\n@pytest.fixture(scope='session', autouse=True)\ndef check(): yield; assert {}"
+    for holds, passed in (True, ["test_first.py", "test_some.py"]), (False, []):
+        (tmp_path / "conftest.py").write_text(fixture.format(holds))
+        outcomes(tmp_path, "passes", "--passed-files=passed", tests="def test_last(): pass")
+        assert (tmp_path / "passed").read_text().split() == passed
 
 
 def test_the_costs_include_children(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 import os
 import re
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -70,13 +71,13 @@ def manifests() -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def make_targets() -> set[str]:
-    """The targets that documents and scripts may call, which excludes the Makefile's earlier names."""
-    text = "".join(path.read_text() for path in (ROOT / "Makefile", *ROOT.glob("tests/tools/*.mk")))
-    text = re.sub(r"^# Earlier names.*\n(.+\n)+", "", text, flags=re.M)
-    return {name for names in re.findall(r"^([a-z0-9 -]+):", text, re.M) for name in names.split()}
+    """What documents and scripts may call, named as by `called_targets`."""
+    table = tomllib.loads((ROOT / "tests/tools/instruments.toml").read_text())
+    named = {f"{kind} {name}" for kind in table for name in [*table[kind], "list"]}
+    return named | set(re.findall(r"^([a-z0-9-]+):", (ROOT / "Makefile").read_text(), re.M))
 
 
 def called_targets(commands: str) -> set[str]:
-    """The first target of each call of make. ``make hunt NAME=sim`` calls ``hunt-sim``."""
-    calls = re.findall(r"\bmake\s([a-z][a-z0-9-]*)(?:\sNAME=([a-z-]+))?", commands)
-    return {f"{target}-{name}" if name else target for target, name in calls}
+    """The first target of each call of make. ``make hunt NAME=sim`` calls ``hunt sim``."""
+    calls = re.findall(r"\bmake\s(?:(hunt|bench)\sNAME=([a-z-]+)|([a-z][a-z0-9-]*))", commands)
+    return {target or f"{kind} {name}" for kind, name, target in calls}

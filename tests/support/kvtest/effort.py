@@ -1,4 +1,4 @@
-"""How much work a test does: a sample by default, and all of it in ``make nightly``."""
+"""How much work a test does: a sample by default, and all of it in nightly jobs."""
 
 import os
 

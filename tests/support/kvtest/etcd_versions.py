@@ -1,6 +1,6 @@
 """Versions of etcd, for tests that move data between them and kvcluster.
 
-The lab has 3.6 and 3.7. KVTEST_OTHER_ETCDS names more for ``make nightly``: folders, separated by colons,
+The lab has 3.6 and 3.7. KVTEST_OTHER_ETCDS names more for nightly jobs: folders, separated by colons,
 that have ``etcd`` and the tool that restores its snapshots, ``etcdutl`` or else ``etcdctl``.
 """
 

@@ -2,7 +2,7 @@
 
 A forked member is a child of the test's process, and runs the same code as ``python -m kvnode``. But
 ``/proc`` shows another command line, environment and resident size, and the member doesn't inherit the test's
-limits or umask. Tests that depend on these are marked ``fresh_processes``. ``make nightly`` forks no member.
+limits or umask. Tests that depend on these are marked ``fresh_processes``. Nightly jobs fork no member.
 """
 
 import atexit

@@ -26,7 +26,7 @@ _SPRINT_S = 1.0
 class Writer:
     """Puts numbered keys, one after another. It repeats each put until it is acknowledged.
 
-    While the test waits for something else, it slows down to 50 writes a second, except in ``make nightly``.
+    While the test waits for something else, it slows down to 50 writes a second, except in nightly jobs.
 
     Attributes:
         revisions: The revision at which each key was acknowledged.

@@ -2,7 +2,7 @@
 
 This limit is the admission window, and it is recomputed every period.  A large window gives large batches,
 and so a high rate.  A small window keeps the wait short for a heavy client's neighbours: the other clients of
-its member.  ``make bench-neighbours`` shows the effect.
+its member.  ``make bench NAME=neighbours`` shows the effect.
 """
 
 import math

@@ -1,7 +1,7 @@
 """Divides a memory limit.  Every size that follows from the limit is in this module.
 
 To give memory to something new, add a field to ``Plan``.  The data gets what the other shares leave.
-``make bench-memory`` shows how well the shares match a real process.
+``make bench NAME=memory`` shows how well the shares match a real process.
 """
 
 from typing import Final, NamedTuple

@@ -80,7 +80,7 @@ _MAX_PARTS: Final = 512
 _MAX_PADDED_BYTES: Final = 32 << 10
 _PADDING_BYTES: Final = 256 << 10
 #: Large values are written only to this log, so padding would nearly double their disk writes.  While large
-#: values arrive, padding is off if recent records average at least this size (``make bench-kubernetes``).
+#: values arrive, padding is off if recent records average this size or more (``make bench NAME=kubernetes``).
 _UNPADDED_AVERAGE_BYTES: Final = 8 << 10
 _AVERAGED_RECORDS: Final = 64
 #: Writes check at most this often that the log is still at its path.  Not ``Final``, for tests.

@@ -1,1 +1,1 @@
-"""Runs programs written for etcd on three members while the leader is killed: ``make apps``."""
+"""Runs programs written for etcd on three members while the leader is killed."""

@@ -52,7 +52,7 @@ def build_h2spec() -> None:
 def run_h2spec(port: int, path: str, report: Path, *, is_tls: bool) -> Conformance:
     """Run all cases of h2spec against a server on 127.0.0.1. h2spec writes its results to ``report``."""
     if not _H2SPEC.exists():
-        raise AssertionError("no h2spec: `make compat` builds it")
+        raise AssertionError("no h2spec: `python -m kvtest.compat.http2_tools` builds it")
     command = [str(_H2SPEC), "-h", "127.0.0.1", "-p", str(port), "-P", path, "-o", "10", "-j", str(report)]
     done = subprocess.run(
         [*command, *(("-t", "-k") if is_tls else ())], capture_output=True, text=True, timeout=300

@@ -14,6 +14,7 @@ import asyncio
 import copy
 import json
 import logging
+import re
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ProcessPoolExecutor
@@ -46,7 +47,6 @@ from kvtest.operator.world import (
     OperatorCrashError,
     World,
 )
-from kvtest.suite.slices import parse_slice
 
 __all__ = [
     "OPERATIONS",
@@ -842,12 +842,19 @@ OPERATIONS: Final = (
 )
 
 
+def _slice(text: str) -> tuple[int, int]:
+    found = re.fullmatch(r"(\d+)/(\d+)", text)
+    if not found or not 1 <= int(found[1]) <= int(found[2]):
+        raise argparse.ArgumentTypeError(f"{text} is not a slice such as 2/4")
+    return int(found[1]), int(found[2])
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="run every operation with every failure at every effect")
     parser.add_argument(
         "--only", default="", metavar="TEXT", help="only operations whose name contains this text"
     )
-    parser.add_argument("--slice", type=parse_slice, default="1/1", help="K/N: every Nth point, from the Kth")
+    parser.add_argument("--slice", type=_slice, default="1/1", help="K/N: every Nth point, from the Kth")
     options = parser.parse_args()
     number, count = options.slice
     chosen = [one for one in OPERATIONS if options.only in one.name]

@@ -1,4 +1,4 @@
-"""Prints the operator's decisions on simulated days. ``make same-plans`` compares two commits by them."""
+"""Prints the operator's decisions on simulated days, for ``make hunt NAME=same-plans``."""
 
 import asyncio
 import json

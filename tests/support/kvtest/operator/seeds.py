@@ -31,7 +31,7 @@ def hunt(play: Callable[[int], Coroutine[Any, Any, None]], description: str) -> 
 
 
 def sampled(values: Iterable[object], *, every: int) -> list[object]:
-    """Parameters of a test. The default run takes the first of each ``every``; `make nightly` the others."""
+    """Parameters of a test. The default run takes the first of each ``every``; nightly jobs the others."""
     return [
         pytest.param(value, marks=[pytest.mark.nightly] if index % every else [])
         for index, value in enumerate(values)

@@ -1,6 +1,6 @@
 """The mark ``outside``, for tests that need more than Python: a program, root, the git history or IPv6.
 
-``make test-outside`` runs them, and ``make test`` all others. A ``skipif`` implies the mark. If it is
+``make test-rest`` runs them, and ``make test`` doesn't. A ``skipif`` implies the mark. If it is
 missing, the test skips on a bare machine, which KVTEST_NO_SKIPS turns into a failure.
 """
 
@@ -14,13 +14,13 @@ from kvtest.effort import IS_THOROUGH
 EXPECTED_SKIPS = (
     "this machine has no IPv6",
     "an earlier test failed",
-    # The nightly part `memory` would prove nothing without it.
+    # The nightly tests of memory would prove nothing without it.
     *(() if IS_THOROUGH else ("can't set a memory limit",)),
 )
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "outside: needs more than Python; `make test-outside` runs it")
+    config.addinivalue_line("markers", "outside: needs more than Python; `make test-rest` runs it")
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:

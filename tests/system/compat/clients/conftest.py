@@ -212,7 +212,7 @@ def session(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     name, side = request.param
     foreign = next(foreign for foreign in PROGRAMS if foreign.name == name)
     if foreign.checks() is None:
-        pytest.fail("not built from the current sources: `make compat` builds it", pytrace=False)
+        pytest.fail("outdated or missing: run `make nightly NAME=ecosystem/clients`", pytrace=False)
     selected = [
         item.callspec.params["check"]
         for item in request.session.items
