@@ -28,7 +28,7 @@ _ENTRY_BYTES: Final = 90
 
 
 class ScannedRecords:
-    """Has the same reads as a `Store`.  They are faster if they follow the order in which they were wanted."""
+    """Has the same reads as a `Store`.  They are faster in the order of ``want``."""
 
     def __init__(self, view: StoreView) -> None:
         self._view = view
