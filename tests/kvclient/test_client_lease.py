@@ -1,10 +1,11 @@
 """The client library uses leases on a real server."""
 
 import asyncio
+import time
 from contextlib import aclosing
 
 import pytest
-from kvclient import LeaseNotFoundError
+from kvclient import LeaseNotFoundError, Session
 from kvclient.aio import Client
 from kvtest.waiting import DEADLINE_S
 
@@ -44,6 +45,16 @@ async def test_a_lease_expires_unless_it_is_kept_alive(client: Client, space: st
         assert batch.events[0].kv.key == (space + "abandoned").encode()
         assert await client.get(space + "kept") is not None
         assert not keeper.is_lost
+
+
+@pytest.mark.slow
+async def test_a_pause_before_the_first_renewal_counts_against_the_ttl(client: Client) -> None:
+    ttl_s = (await client.lease.grant(1)).TTL
+    async with Session(client, ttl_s=ttl_s) as session:
+        await asyncio.sleep(0)
+        time.sleep(ttl_s)  # The program blocks its event loop.
+        async with asyncio.timeout(DEADLINE_S):
+            assert "not renewed in time" in str(await session.lost())
 
 
 async def test_the_renewals_of_a_lease_can_be_stopped_early(client: Client) -> None:

@@ -192,10 +192,8 @@ class LeaseKeeper:
     async def _renew_forever(self, ttl_s: int, delay_s: float) -> None:
         stream = _RenewalStream(self._calls._connections, self.lease_id)
         openings = 0
-        if delay_s:
-            await asyncio.sleep(delay_s)
         try:
-            async with aclosing(stream.renewals(ttl_s - delay_s, self._on_renewal)) as renewals:
+            async with aclosing(stream.renewals(ttl_s, self._on_renewal, delay_s)) as renewals:
                 async for _ in renewals:
                     if openings != stream.openings:
                         openings = stream.openings
@@ -230,11 +228,13 @@ class _RenewalStream:
         self.openings = 0
 
     async def renewals(
-        self, ttl_s: float, on_renewal: Callable[[float], None] | None
+        self, ttl_s: int, on_renewal: Callable[[float], None] | None, delay_s: float = 0
     ) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
-        """See `LeaseCalls.keep_alive`."""
+        """See `LeaseCalls.keep_alive`.  The first renewal waits for ``delay_s``."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + (ttl_s or self._connections.timeout_s)
+        if delay_s:
+            await asyncio.sleep(delay_s)  # It lasts longer if the program blocks the event loop.
         try:
             while True:
                 sent_at_s = loop.time()
