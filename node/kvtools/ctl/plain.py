@@ -32,6 +32,8 @@ _FAILURES = (OSError, ValueError, LookupError, OverflowError)
 _DIAL_TIMEOUT_S, _COMMAND_TIMEOUT_S = 2.0, 5.0
 #: The patience until a write is sent.  It is short, because the full command then tries the other members.
 _QUICK_S = 0.25
+#: The longest wait for a write's answer.  After this time, the full command checks the member with a ping.
+_UNCHECKED_S = 10.0
 #: If a range has more keys, the member shall not read them twice.
 _MAX_PAIRS = 100
 #: By command: its method, the fields of its request, its arguments and its flags.
@@ -74,6 +76,8 @@ def on_keys(arguments: list[str]) -> int | None:
         dial_timeout_s = min(seconds(options, "dial-timeout", _DIAL_TIMEOUT_S), _QUICK_S)
         timeout_s = seconds(options, "command-timeout", _COMMAND_TIMEOUT_S)
         is_read = command == "get"
+        if not is_read and timeout_s > _UNCHECKED_S:
+            return None
         member = connect(
             endpoint, options, dial_timeout_s, min(timeout_s, _QUICK_S) if is_read else timeout_s
         )

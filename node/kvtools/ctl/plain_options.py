@@ -39,6 +39,8 @@ def parsed(
         for name, value in os.environ.items()
         if name.startswith(start) and value and name != "ETCDCTL_API" and name.isupper()
     }
+    for name in "dial-timeout", "command-timeout":
+        seconds(inherited, name, 0)  # The full command checks a variable even if an option replaces it.
     options = inherited | given
     if (
         options.keys() - {*value_options, *flags}
@@ -78,8 +80,9 @@ def connect(endpoint: str, options: Options, dial_timeout_s: float, timeout_s: f
 def seconds(options: Options, name: str, default_s: float) -> float:
     if (text := options.get(name)) is None:
         return default_s
-    found_s = int(text[:-2]) / 1000 if text.endswith("ms") else float(text.removesuffix("s"))
-    if not 0 < found_s < 1e6:
+    number, per_s = (text[:-2], 1000) if text.endswith("ms") else (text.removesuffix("s"), 1)
+    found_s = float(number) / per_s
+    if set(number) - set("0123456789.") or not 0 < found_s < 1e6:
         raise ValueError("an unusual timeout")
     return found_s
 

@@ -13,6 +13,7 @@ from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S
 from kvtools.ctl import plain
 from kvtools.ctl.plain_grpc import _frame
+from kvtools.ctl.session import Session
 
 PATIENT = f"--dial-timeout={DEADLINE_S:g}s", f"--command-timeout={DEADLINE_S:g}s"
 UNKNOWN = b"; the request may still have been applied\n"
@@ -22,6 +23,7 @@ UNKNOWN = b"; the request may still have been applied\n"
 def quick(single, capsysbinary, monkeypatch):
     """Returns the exit status and both outputs."""
     monkeypatch.setattr(plain, "_QUICK_S", DEADLINE_S)
+    monkeypatch.setattr(plain, "_UNCHECKED_S", DEADLINE_S)
 
     def run(*arguments, endpoint=single.endpoints[0], timeouts=PATIENT):
         status = plain.on_keys(["--endpoints", endpoint, *timeouts, *arguments])
@@ -75,6 +77,23 @@ def test_other_forms_change_nothing(quick, kv, space, monkeypatch):
     monkeypatch.setenv("KVCTL_PREFIX", "true")  # The full command has no such variable.
     assert quick("del", space) == (None, b"", b"")
     assert kv.get(key).mod_revision == revision
+
+
+@pytest.mark.parametrize("timeout", ["1e1s", "1_000ms", " 5s", "5000 ms"])
+def test_a_timeout_that_the_full_command_refuses_is_left_to_it(quick, space, timeout, monkeypatch):
+    assert quick("put", space, "x", timeouts=[PATIENT[0], f"--command-timeout={timeout}"]) == (None, b"", b"")
+    monkeypatch.setenv("KVCTL_COMMAND_TIMEOUT", timeout)
+    assert quick("put", space, "x") == (None, b"", b"")
+
+
+def test_a_write_that_may_wait_for_long_is_left_to_the_client_with_pings(quick, space):
+    timeouts = [PATIENT[0], f"--command-timeout={DEADLINE_S + 1:g}s"]
+    assert quick("put", space, "x", timeouts=timeouts) == (None, b"", b"")
+    assert quick("get", space, timeouts=timeouts) == (0, b"", b"")
+
+
+def test_the_quick_way_gives_up_before_the_first_ping_of_the_full_command():
+    assert plain._COMMAND_TIMEOUT_S <= plain._UNCHECKED_S <= Session().keepalive_s
 
 
 def test_a_refused_write_gets_the_full_commands_advice(quick, tmp_path):
