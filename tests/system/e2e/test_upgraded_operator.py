@@ -179,7 +179,7 @@ def test_an_open_cluster_stays_open_until_its_owner_secures_it(
         anonymous.stop()
         with timeline.step("... and secured by its status's command") as notes:
             secure, _ = cluster.resource()["status"]["advice"]["remedies"]
-            run(("bash", "-ec", secure["command"]))
+            run(("bash", "-ec", secure["command"]), timeout_s=60)
             cluster.wait_settled(3, 900)
             create_user(cluster, "shop")
             application = Application(kubernetes, release.node_image)
