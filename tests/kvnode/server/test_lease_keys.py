@@ -25,7 +25,7 @@ async def test_many_keys_are_listed_in_several_turns() -> None:
     answers: dict[str, Any] = {}
     state: Any = SimpleNamespace(applier=SimpleNamespace(lessor=lessor), written=lambda: asyncio.sleep(0))
     consensus: Any = SimpleNamespace(confirm_linearizable=lambda: asyncio.sleep(0))
-    calls: Any = SimpleNamespace(serve=answers.__setitem__)
+    calls: Any = SimpleNamespace(serve=answers.__setitem__, serve_with_term=answers.__setitem__)
     Leases(local_config(), consensus, state, calls, MemberStats(), MemoryBudget())
     count_time_by_looks(MIN_S)  # each step uses up its turn
     listing = asyncio.ensure_future(answers["lease_time_to_live"](_TTL.pack(7, True)))
