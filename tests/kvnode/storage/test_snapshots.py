@@ -254,7 +254,6 @@ def test_a_missing_file_is_a_snapshot_error_with_its_reason(tmp_path: Path) -> N
         verify(tmp_path / "nowhere")
 
 
-@pytest.mark.sources
 def test_a_later_format_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     from kvnode.storage import snapshots
 
