@@ -4,6 +4,7 @@ Hypothesis chooses the seed and the pauses between acts. ``make hunt NAME=admini
 """
 
 import asyncio
+import traceback
 import os
 from collections.abc import Callable
 
@@ -43,7 +44,14 @@ class Day(RuleBasedStateMachine):
             await self._world.settle()
             self._world.fault_rate, self._has_failed = fault_rate, False
 
-        self._runner.run(found())
+        self._run(found())
+
+    def _run(self, work) -> None:
+        try:
+            self._runner.run(work)
+        except Exception:
+            traceback.print_exc()  # If its replay passes, Hypothesis reports only that the runs differ.
+            raise
 
     async def _turns(self, count: int, act: Callable[[], object] = lambda: None) -> None:
         """Do something. Then run the operator and the simulated parts a few times."""
@@ -72,7 +80,7 @@ class Day(RuleBasedStateMachine):
                 world.break_something()
             self._administrator.act()
 
-        self._runner.run(self._turns(turns, act))
+        self._run(self._turns(turns, act))
 
     def teardown(self) -> None:
         async def end() -> None:
@@ -86,7 +94,7 @@ class Day(RuleBasedStateMachine):
                 await self._client.close()
 
         with self._runner:
-            self._runner.run(end())
+            self._run(end())
 
 
 @pytest.mark.parametrize("days", [DAYS, pytest.param(5, marks=pytest.mark.nightly)])

@@ -100,8 +100,7 @@ class ServerKube(FakeKube):
     async def list_all(
         self, resource: ResourceType, namespace: str | None, labels: Labels, trim: Trim = dict
     ) -> Listing:
-        found, version = await self._client.list_all(resource, namespace, labels, trim)
-        return [self._dated(obj) for obj in found], version
+        return await self._client.list_all(resource, namespace, labels, lambda obj: trim(self._dated(obj)))
 
     async def watch(
         self, resource: ResourceType, namespace: str | None, labels: Labels, since: int
