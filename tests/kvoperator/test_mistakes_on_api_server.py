@@ -4,8 +4,8 @@ Hypothesis chooses the seed and the pauses between acts. ``make hunt NAME=admini
 """
 
 import asyncio
-import traceback
 import os
+import traceback
 from collections.abc import Callable
 
 import pytest
