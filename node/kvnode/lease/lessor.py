@@ -291,7 +291,7 @@ class Lessor:
     def continue_promotion(self) -> bool:
         """Start some more clocks, and return whether any are left.  Until then, those leases don't expire.
 
-        Starting a million at once would take so long that the others would elect the next leader.
+        Starting a million at once would take so long that the other members would elect a new leader.
         """
         if self._starting is not None and next(self._starting, False) is False:
             self._starting = None

@@ -92,7 +92,7 @@ ANNOTATION_DEFAULT_IMAGE: Final = f"{GROUP}/default-image"
 ANNOTATION_ANSWERED: Final = f"{GROUP}/answered"
 """The requests that it has answered, so that each acts once. PVCs have it too."""
 ANNOTATION_MAY_STAY_OPEN: Final = f"{GROUP}/may-stay-open"
-"""During the restore of its own archive: its uid, and the sections of the spec that the operator has set."""
+"""While a cluster restores its own archive: the cluster's uid, and the spec's sections that were added."""
 
 # What the operator keeps on every object
 ANNOTATION_COMMON_METADATA: Final = f"{GROUP}/common-metadata"

@@ -182,7 +182,7 @@ def read_secret(world: "World", name: str) -> dict[str, str]:
 
 
 def certificate_name(world: "World", secret: str = "shop") -> str:
-    """The user whom the Secret's certificate names, or ""."""
+    """The user name in the Secret's certificate, or ""."""
     values = read_secret(world, secret)
     facts = certificate_info(KeyPair(values.get("tls.crt", "").encode(), values.get("tls.key", "").encode()))
     return facts.common_name if facts else ""
