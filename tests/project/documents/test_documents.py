@@ -6,9 +6,11 @@ import json
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import groupby
@@ -61,6 +63,8 @@ ON_KUBERNETES = (
     'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"tls": {"allowPlaintext": true}}}\'',
 )
 
+INSTALL_THE_CLIENT = "pip install ./node   # only kvclient, with grpcio and protobuf"
+
 #: Blocks that are not run here, by their first line, and why. tests/kvoperator/test_crds.py checks their
 #: manifests with a real API server.
 NOT_RUN = {
@@ -70,6 +74,7 @@ NOT_RUN = {
     "CC=none pip install .   # without CC=none, this compiles the member for speed, which takes minutes": (
         "it would install another environment; the step `packaging/release` does that"
     ),
+    INSTALL_THE_CLIENT: "it would change this environment; a test below runs it",
     "make check     # lint, types and the fast tests": "it would run this test; .ci/run runs it",
     "docker build --target node -t registry.example.com/kvcluster-node:0.10.0 .": (
         "it needs Docker; `make e2e` builds both images"
@@ -218,6 +223,27 @@ def answers(address: str) -> bool:
         except (OSError, http.client.HTTPException):
             return False
     return True
+
+
+@pytest.mark.slow
+@pytest.mark.costly
+def test_the_readme_installs_the_client_alone(tmp_path: Path) -> None:
+    leftovers = shutil.ignore_patterns("__pycache__", "*.so", "*.egg-info", "build")
+    shutil.copytree(ROOT / "node", tmp_path / "node", ignore=leftovers)
+    target = tmp_path / "installed"
+    # To need no index, this borrows our setuptools, grpcio and protobuf.
+    pip = f"{sys.executable} -m {INSTALL_THE_CLIENT}"
+    offline = ("--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir", f"--target={target}")
+    subprocess.run([*shlex.split(pip, comments=True), *offline], cwd=tmp_path, check=True)
+
+    # With -S, Python ignores the editable install of this checkout.
+    program = "import kvclient.aio, kvclient.sync; print(kvclient.sync.__file__)"
+    paths = {"PYTHONPATH": os.pathsep.join((str(target), sysconfig.get_path("platlib")))}
+    imported = subprocess.check_output(
+        [sys.executable, "-S", "-c", program], cwd=tmp_path, env=paths, text=True
+    )
+    assert Path(imported.strip()).is_relative_to(target)
+    assert not list(target.rglob("kvtools"))
 
 
 def test_every_exception_matches_a_block_and_ci_runs_the_make_targets() -> None:
