@@ -263,6 +263,13 @@ def test_the_page_about_maturity_names_the_current_version() -> None:
     assert named == [__version__], "correct the version in docs/why.md"
 
 
+def test_the_handwritten_manual_stays_short() -> None:
+    """Words are counted as by ``wc -w``, with tables and examples."""
+    pages = (path.read_text() for path in (ROOT / "README.md", *ROOT.glob("docs/**/*.md")))
+    words = sum(len(page.split()) for page in pages if not page.startswith("<!-- Written by"))
+    assert words < 50_000, "cut what the manual repeats, or what no user needs"
+
+
 @pytest.mark.parametrize("block", blocks("json"), ids=str)
 def test_every_json_block_is_valid(block: Block) -> None:
     for text in re.split(r"\n(?=\{)", block.text.strip()):
