@@ -68,7 +68,7 @@ NO_REVISION: Final = 0
 #: The first database key after all revisions.
 REVISIONS_END: Final = bytes((REVISION_PREFIX[0] + 1,))
 
-#: Precomputed parts of database keys: the last byte of a main revision, and the suffixes that encode small
+#: Precomputed parts of database keys: the last bytes of a main revision, and the suffixes that encode small
 #: sub-revisions.
 _LAST_BYTES: Final = [bytes((number,)) for number in range(256)]
 _SUFFIXES: Final = [revision_key(0, number >> 1, bool(number & 1))[9:] for number in range(256)]
@@ -106,11 +106,12 @@ def keys_of(versions: list[int]) -> list[bytes]:
     for packed in versions:
         main = packed >> MAIN_SHIFT
         low_bits = packed & (2 * MAX_SUB + 1)
-        if main >> 8 == prefix_bits and low_bits < 256:
-            keys.append(b"%b%b%b" % (prefix, _LAST_BYTES[main & 255], _SUFFIXES[low_bits]))
+        if main >> 16 == prefix_bits and low_bits < 256:
+            high, low = _LAST_BYTES[main >> 8 & 255], _LAST_BYTES[main & 255]
+            keys.append(b"%b%b%b%b" % (prefix, high, low, _SUFFIXES[low_bits]))
         else:
             keys.append(key_of(packed))
-            prefix, prefix_bits = keys[-1][:8], main >> 8
+            prefix, prefix_bits = keys[-1][:7], main >> 16
     return keys
 
 

@@ -20,8 +20,8 @@ from typing import Final, TypeAlias
 
 from kvnode.base.steps import Steps, finish
 from kvnode.mvcc import scanned
-from kvnode.mvcc.records import encode_record, parse_record, value_of
-from kvnode.mvcc.revision import MAIN_SHIFT, extended, pack, versions_bytes
+from kvnode.mvcc.records import encode_record, key_of_record, parse_record, value_of
+from kvnode.mvcc.revision import MAIN_SHIFT, extended, pack, versions_bytes, versions_of
 from kvnode.mvcc.scanned import ScannedRecords
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.stored import BatchReader, StoredPairs
@@ -146,9 +146,9 @@ class RangeRead:
         self._expected_pairs = 0
         self._batch_reader = BatchReader()
         self._scanned = ScannedRecords(view)
-        #: The keys of earlier steps whose records will be read by one scan, and how many more will join them.
-        self._waiting: list[list[KeyVersion]] = []
-        self._waiting_bytes = self._keys_until_scan = 0
+        #: The versions of earlier steps that one scan will read, and how many more will join them.
+        self._waiting = versions_of()
+        self._keys_until_scan = 0
         self._short_bytes = self._step_bytes = 0
         #: Memory for the rows that are to be sorted, and for the keys of the last walk.
         self._rows_bytes = self._walked_bytes = 0
@@ -156,7 +156,8 @@ class RangeRead:
     @property
     def held_bytes(self) -> int:
         """The memory that this object and its steps hold."""
-        helping_bytes = self._rows_bytes + self._walked_bytes + self._waiting_bytes + self._scanned.held_bytes
+        scan_bytes = versions_bytes(self._waiting) + self._scanned.held_bytes
+        helping_bytes = self._rows_bytes + self._walked_bytes + scan_bytes
         return self.size_bytes + helping_bytes + versions_bytes(self.stored.versions)
 
     @property
@@ -288,29 +289,18 @@ class RangeRead:
 
         If that pays, the steps of the ``following`` keys wait for each other, and share one scan.
         """
-        self._waiting.append(versions)
         if self._keys_until_scan:
-            self._scanned.want([version[1] for version in versions])
-            self._waiting_bytes += _bytes_of(versions)
+            self._waiting = extended(self._waiting, list(map(itemgetter(1), versions)))
+            self.last_key = versions[-1][0] if versions else self.last_key
             self._keys_until_scan = max(self._keys_until_scan - len(versions), 0)
             if self._keys_until_scan and following > 0 and not self.is_on_disk:
                 return
-            if not self.is_on_disk:
-                yield from self._scanned.scan()
-        self._waiting.reverse()
-        while self._waiting:
-            batch = self._waiting.pop()
-            if self._waiting_bytes:
-                self._waiting_bytes -= _bytes_of(batch)
-            if runs is None:
-                yield from self._add_pairs(batch)
-            else:
-                run = yield from self._sorted_rows(batch, [])
-                runs.append(run)
-            if self._waiting:
-                self._step_bytes = 0
-                yield None
-        self._scanned.clear()
+            yield from self._read_waiting(runs)
+        elif runs is None:
+            yield from self._add_pairs(versions)
+        else:
+            run = yield from self._sorted_rows(versions, [])
+            runs.append(run)
         count = min(following, scanned.MAX_RECORDS)
         is_worth_it = (
             count > len(versions) > 0
@@ -321,6 +311,22 @@ class RangeRead:
             and self._scanned.is_worth_a_scan([version[1] for version in versions], count // 2)
         )
         self._keys_until_scan = count if is_worth_it else 0
+
+    def _read_waiting(self, runs: list[list[_Row]] | None) -> Steps[None]:
+        if not self.is_on_disk:
+            yield from self._scanned.scan(self._waiting)
+        for at in range(0, len(self._waiting), STEP_KEYS):
+            if at:
+                self._step_bytes = 0
+                yield None
+            revisions = list(self._waiting[at : at + STEP_KEYS])
+            if runs is None:
+                yield from self._add_pairs([], revisions)
+            else:
+                run = yield from self._sorted_rows([(b"", packed) for packed in revisions], [])
+                runs.append(run)
+        self._waiting = versions_of()
+        self._scanned.clear()
 
     def _add_pairs(self, versions: list[KeyVersion], found: list[int] | None = None) -> Steps[None]:
         """Add pairs to the response.  ``found`` replaces ``versions`` if the keys are unknown."""
@@ -343,11 +349,14 @@ class RangeRead:
                 self._step_bytes += len(self.fields[-1])
             if end > at:
                 self.stored.versions = extended(self.stored.versions, revisions[at:end])
-                self.last_key = versions[end - 1][0] if versions else b""
+                self.last_key = versions[end - 1][0] if versions else self.last_key
             at = end
 
     def _sorted_rows(self, versions: list[KeyVersion], metas: list[_KeyAndMeta]) -> Steps[list[_Row]]:
-        """Apply the filters, then sort.  Pairs that compare equal stay in key order."""
+        """Apply the filters, then sort.  Pairs that compare equal stay in key order.
+
+        To sort by value without a filter, the keys may be left empty.
+        """
         rows = _filtered_rows(self.view.check(), self.request, versions, metas)
         before_bytes = self._rows_bytes
         if self.request.sort_target == _BY_VALUE:
@@ -357,7 +366,8 @@ class RangeRead:
                 if self._must_pause(self._rows_bytes):
                     yield self._batch_reader.prefetch
                 for record in self._batch_reader.read(self._scanned, revisions, at, STEP_BYTES):
-                    rows[at] = (value_of(joined(record)), rows[at][1])
+                    whole = joined(record)
+                    rows[at] = (value_of(whole), (key_of_record(whole), revisions[at]))
                     self._rows_bytes += len(record)
                     self._step_bytes += len(record)
                     at += 1
@@ -465,7 +475,10 @@ def _filtered_rows(
 
 
 def _bytes_of(versions: list[KeyVersion]) -> int:
-    return _ROW_BYTES * len(versions) + sum(map(len, map(itemgetter(0), versions)))
+    size_bytes = _ROW_BYTES * len(versions)
+    for version in versions:
+        size_bytes += len(version[0])
+    return size_bytes
 
 
 def _choose_revision(view: StoreView, request: RangeRequest) -> int:

@@ -197,7 +197,7 @@ class Engine(RevisionsView, Protocol):
         """Whether a scan between these revision keys is cheaper than ``count`` single look-ups."""
 
     def collect(self, keys: list[bytes]) -> list[bytes]:
-        """Return the records of these sorted revision keys, or none unless one scan is cheaper.
+        """Return the records of these distinct revision keys, or none unless one scan is cheaper.
 
         A record with a large value is ``b""``, and so may any other be.
         """

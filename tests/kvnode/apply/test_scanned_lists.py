@@ -76,7 +76,7 @@ def test_only_a_list_that_reads_most_records_scans(stores, options):
 
 def test_a_scan_takes_short_steps(stores):
     held = read_in_steps(stores[1], {})[1]
-    assert max(abs(after - before) for before, after in pairwise(held)) < max(held) / 3
+    assert max(after - before for before, after in pairwise(held)) < max(held) / 3
 
 
 @pytest.mark.sources

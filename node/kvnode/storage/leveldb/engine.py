@@ -340,26 +340,41 @@ class LevelDbEngine(LevelDbView):
         return found
 
     def locate(self, keys: list[bytes]) -> None:
-        with suppress(StorageClosedError):
-            for at, record in enumerate(self._scan_for(keys)):
-                self._values.located.keep(keys[at], record)
+        with suppress(StorageClosedError), self._guard:
+            if keys and self._pays_to_scan(keys[0], keys[-1], len(keys)):
+                records = [b""] * len(keys)
+                self._add_neighbours(keys, records, len(keys) * _SCAN_BYTES_PER_GET, True)
+                for at, record in enumerate(records):
+                    self._values.located.keep(keys[at], record)
 
     def collect(self, keys: list[bytes]) -> list[bytes]:
-        records = self._scan_for(keys)
-        return [b"" if is_reference(keys[at], record) else record for at, record in enumerate(records)]
-
-    def _scan_for(self, keys: list[bytes]) -> list[bytes]:
         with self._guard:
-            # If the last record is gone, each seek might have to skip all deletion markers of a compaction.
-            if (
-                not keys
-                or self._stored(keys[-1]) is None
-                or not self.is_scannable(keys[0], keys[-1], len(keys))
-            ):
+            if not keys:
                 return []
-            records = [b""] * len(keys)
-            self._add_neighbours(keys, records, len(keys) * _SCAN_BYTES_PER_GET, True)
-        return records
+            first, last = min(keys), max(keys)
+            if not self._pays_to_scan(first, last, len(keys)):
+                return []
+            found = dict.fromkeys(keys, b"")
+            room_bytes = len(keys) * _SCAN_BYTES_PER_GET
+            scan = self._iterator(start=first, stop=last + b"\0", verify_checksums=True, fill_cache=False)
+            try:
+                for pair in scan:
+                    key: bytes = pair[0]
+                    record: bytes = pair[1]
+                    if key in found and not is_reference(key, record):
+                        found[key] = record
+                    room_bytes -= len(key) + len(record)
+                    if room_bytes < 0:
+                        break
+            except plyvel.Error as error:
+                raise_for_read(self.path, error, self._guard.on_damage)
+            finally:
+                scan.close()
+        return list(found.values())
+
+    def _pays_to_scan(self, first: bytes, last: bytes, count: int) -> bool:
+        # If the last record is gone, a scan might have to skip all deletion markers of a compaction.
+        return self._stored(last) is not None and self.is_scannable(first, last, count)
 
     def is_scannable(self, first: bytes, last: bytes, count: int) -> bool:
         # Revisions don't tell how far apart records are, because those between them may be compacted.
