@@ -113,6 +113,7 @@ async def test_a_long_range_returns_the_state_at_its_start(
     assert len(before.kvs) == before.count == KEYS
 
 
+@pytest.mark.sources
 async def test_a_txn_of_many_ranges_runs_in_steps(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -308,6 +309,7 @@ async def test_a_range_begins_again_if_the_store_is_replaced(
     assert not new.compactor.held
 
 
+@pytest.mark.sources
 async def test_a_txn_may_read_all_data_once_but_not_many_times(
     served: ServedMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -339,6 +341,7 @@ async def test_the_response_to_a_write_with_many_pairs_is_serialized_in_steps(
         return start(scheduler, each(), *rest, **options)
 
     monkeypatch.setattr(Scheduler, "start", counted)
+    monkeypatch.setattr("kvnode.api.requests.large_responses._STEP_BYTES", 0)
     delete = pb.RequestOp(request_delete_range={"key": b"k", "range_end": b"l", "prev_kv": True})
     request = pb.TxnRequest(success=[{"request_range": EVERYTHING}, {"request_txn": {"success": [delete]}}])
     read, nested = (await served.client.kv("KV/Txn", request)).responses

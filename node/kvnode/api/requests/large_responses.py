@@ -6,6 +6,7 @@ key, and only says where its pair is stored.  Such pairs are sent from disk.
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 from kvnode.api.from_disk import FromDisk, Part, counted
@@ -16,10 +17,12 @@ from kvnode.base.steps import Steps
 from kvnode.descriptors import is_repeated
 from kvnode.mvcc.records import varint
 from kvnode.mvcc.revision import extended, pack
-from kvnode.mvcc.stored import Records, StoredPairs
+from kvnode.mvcc.stored import STEP_RECORDS, Records, StoredPairs
+from kvnode.mvcc.wire import encode_repeated
 from kvnode.pb.kv_pb2 import KeyValue
 from kvnode.pb.rpc_pb2 import DeleteRangeResponse, PutResponse, ResponseHeader, TxnResponse
 from kvnode.server.unexpected import unexpected
+from kvnode.storage.values.references import Record
 
 __all__ = ["LargeResponses"]
 
@@ -31,6 +34,8 @@ MAX_UNFINISHED: Final = 2
 STUB_BYTES: Final = 100
 #: Smaller parts are joined, because each object needs extra memory.
 SMALL_BYTES: Final = 4096
+#: A step ends with the pair that takes it above this size.
+_STEP_BYTES: Final = 64 * 1024
 
 
 class LargeResponses:
@@ -89,7 +94,7 @@ def _pairs_in(response: TxnResponse | DeleteRangeResponse | PutResponse) -> Iter
 
 
 def _serialize(message: Any, records: Records | None) -> Steps[list[Part]]:
-    """Return a message's fields, one pair in each step."""
+    """Return a message's fields."""
     parts: list[Part] = [b""]
     for field, value in message.ListFields():
         if field.message_type is None:
@@ -97,23 +102,38 @@ def _serialize(message: Any, records: Records | None) -> Steps[list[Part]]:
             continue
         tag = varint(field.number << 3 | 2)
         stored = StoredPairs(tag)
-        for item in value if is_repeated(field) else (value,):
-            if isinstance(item, KeyValue) and not item.key:
-                # A placeholder's ``version`` holds the sub-revision of its pair.
-                stored.versions = extended(stored.versions, [pack(item.mod_revision, item.version)])
+        items = iter(value if is_repeated(field) else (value,))
+        if field.message_type in (KeyValue.DESCRIPTOR, ResponseHeader.DESCRIPTOR):
+            while _add_some(parts, stored, tag, items):
                 yield None
-            elif isinstance(item, (KeyValue, ResponseHeader)):
-                data = item.SerializeToString()
-                _add(parts, tag + varint(len(data)) + data)
-                yield None
-            else:
-                inner = yield from _serialize(item, records)
-                parts += (tag + varint(sum(map(len, inner))), *inner)
+        for item in items:
+            inner = yield from _serialize(item, records)
+            parts += (tag + varint(sum(map(len, inner))), *inner)
         if stored.versions:
             assert records is not None
             yield from stored.measure(records)
             parts.append(stored)
     return parts
+
+
+def _add_some(parts: list[Part], stored: StoredPairs, tag: bytes, items: Iterator[Any]) -> bool:
+    """Add the next pairs, or a header, to ``parts``, and placeholders to ``stored``.  False at the end."""
+    messages: list[Record] = []
+    placeholders: list[int] = []
+    size_bytes = 0
+    for item in islice(items, STEP_RECORDS):
+        if isinstance(item, KeyValue) and not item.key:
+            # A placeholder's ``version`` holds the sub-revision of its pair.
+            placeholders.append(pack(item.mod_revision, item.version))
+            continue
+        messages.append(item.SerializeToString())
+        size_bytes += len(messages[-1])
+        if size_bytes > _STEP_BYTES:
+            break
+    if messages:
+        _add(parts, encode_repeated(tag, messages))
+    stored.versions = extended(stored.versions, placeholders)
+    return bool(messages or placeholders)
 
 
 def _add(parts: list[Part], data: bytes) -> None:
