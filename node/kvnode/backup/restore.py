@@ -20,7 +20,8 @@ from kvnode.apply.membership import MemberRecord, write_members
 from kvnode.apply.quotas.ledger import USAGE_KEY
 from kvnode.backup.replay import Replay
 from kvnode.config.urls import normalized
-from kvnode.etcd_files.opening import EtcdSnapshot, open_snapshot
+from kvnode.etcd_files.importing import EtcdSnapshot
+from kvnode.etcd_files.opening import open_snapshot
 from kvnode.mvcc.compaction import COMPACT_KEY
 from kvnode.mvcc.revision import MAX_COPIED_REVISION, MAX_RAISED_REVISION
 from kvnode.raft.storage import GENESIS_INDEX, GENESIS_TERM, genesis

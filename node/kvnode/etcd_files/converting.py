@@ -5,7 +5,8 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from kvnode.etcd_files.exporting import export
-from kvnode.etcd_files.opening import EtcdSnapshot, OwnSnapshot
+from kvnode.etcd_files.importing import EtcdSnapshot
+from kvnode.etcd_files.opening import OwnSnapshot
 from kvnode.storage.snapshots import SnapshotWriter
 
 __all__ = ["convert"]

@@ -7,9 +7,8 @@ from contextlib import ExitStack, contextmanager
 from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from kvnode.etcd_files.importing import EtcdSnapshot
 from kvnode.etcd_files.pages import START_BYTES, has_magic
 from kvnode.storage.engine import Engine
 from kvnode.storage.errors import SnapshotError, error_for
@@ -23,7 +22,10 @@ from kvnode.storage.snapshots import (
     verify,
 )
 
-__all__ = ["COMPRESSION_MAGICS", "EtcdSnapshot", "OwnSnapshot", "open_snapshot"]
+if TYPE_CHECKING:
+    from kvnode.etcd_files.importing import EtcdSnapshot
+
+__all__ = ["COMPRESSION_MAGICS", "OwnSnapshot", "open_snapshot"]
 
 _READ_BYTES: Final = 1 << 20
 #: The magic numbers of formats in which backup scripts and Kubernetes distributions compress snapshots.
@@ -81,7 +83,7 @@ class OwnSnapshot:
 @contextmanager
 def open_snapshot(
     source: str | Path | SnapshotSource, *, scratch: Path | None = None, checks_hash: bool = True
-) -> Iterator[OwnSnapshot | EtcdSnapshot]:
+) -> "Iterator[OwnSnapshot | EtcdSnapshot]":
     """Open a snapshot.  Damage may show only at the end of its records, so use none of them before that.
 
     Args:
@@ -108,6 +110,8 @@ def open_snapshot(
         compressions = [kind for magic, kind in COMPRESSION_MAGICS.items() if start.startswith(magic)]
         hint = f"; it is packed with {compressions[0]}, so unpack it first" if compressions else ""
         raise SnapshotError(name, f"this is not a kvcluster snapshot, nor one of etcd{hint}")
+    from kvnode.etcd_files.importing import EtcdSnapshot  # late, because it needs protobuf
+
     with ExitStack() as stack:
         is_local = isinstance(source, Path) and source.is_file()
         try:

@@ -87,7 +87,7 @@ def _choose_branch(
 ) -> Steps[Branch]:
     succeeded = True
     for position, compare in enumerate(request.compare):
-        if position and (compare.range_end or compare.target == _VALUE):
+        if (position or request is not outermost) and (compare.range_end or compare.target == _VALUE):
             yield None
         if compare.range_end and compare.target == _VALUE:
             if not results:
@@ -100,10 +100,14 @@ def _choose_branch(
         if not succeeded:
             break
     ops: list[Op] = []
+    has_nested = False
     for op in request.success if succeeded else request.failure:
         which = op.WhichOneof("request")
         if which == "request_txn":
-            yield None
+            # The limit of operations counts along a chain of nested transactions, but anew for each sibling.
+            if has_nested:
+                yield None
+            has_nested = True
             ops.append((yield from _choose_branch(store, op.request_txn, revision, outermost, results)))
         elif which is not None:
             ops.append(getattr(op, which))

@@ -71,6 +71,7 @@ async def test_no_user_can_act_as_a_member(member: SecuredMember) -> None:
     assert await member.client.refused("Auth/UserAdd", request, await member.as_user("root")) == EMPTY
 
 
+@pytest.mark.sources
 async def test_the_limit_of_comparisons_reveals_nothing_about_the_keys_of_others(
     member: SecuredMember, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -134,6 +134,7 @@ def test_a_command_that_fails_halfway_changes_nothing_and_the_others_are_applied
     assert one_by_one.dump() == machine.dump()
 
 
+@pytest.mark.sources
 def test_a_write_is_applied_even_if_its_answer_can_not_be_created(monkeypatch):
     def fail(*_: object) -> None:
         raise ZeroDivisionError

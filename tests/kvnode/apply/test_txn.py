@@ -158,6 +158,7 @@ def test_ranges_that_exceed_the_size_of_a_response_are_not_read(machine):
     assert [len(each.response_range.kvs) for each in response.responses] == [1, 0]
 
 
+@pytest.mark.sources
 def test_the_number_of_compared_keys_is_limited(machine, monkeypatch):
     monkeypatch.setattr("kvnode.apply.txn.MAX_COMPARED_KEYS", 5)
     every = rpc.Compare(key=b"a", range_end=b"\x00", target=VERSION, result=EQUAL, version=1)

@@ -3,7 +3,6 @@
 Converting it all at once would need six times its size in memory.
 """
 
-from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -25,7 +24,8 @@ class Parts:
     """A serialized message in parts.  Each part is dropped once it has been read."""
 
     def __init__(self, parts: Iterable[bytes]) -> None:
-        self._parts = deque(part for part in parts if part)
+        #: From last to first.
+        self._parts = [part for part in parts if part][::-1]
         self._offset = 0
         #: The size of the parts that are left.
         self.held_bytes = sum(map(len, self._parts))
@@ -36,29 +36,35 @@ class Parts:
 
     def take_all(self) -> list[bytes]:
         """Remove and return all parts.  Call it only before anything has been read."""
-        parts, self._parts, self.held_bytes = self._parts, deque(), 0
-        return list(parts)
+        parts, self._parts, self.held_bytes = self._parts, [], 0
+        return parts[::-1]
 
     def take(self, size_bytes: int) -> bytes:
         """Read this many bytes."""
-        taken = []
+        taken: list[bytes] = []
         while size_bytes:
-            part = self._parts[0]
-            taken.append(part[self._offset : self._offset + size_bytes])
-            size_bytes -= len(taken[-1])
-            self._offset += len(taken[-1])
-            if self._offset == len(part):
-                self.held_bytes -= len(self._parts.popleft())
-                self._offset = 0
+            piece = self._parts[-1][self._offset : self._offset + size_bytes]
+            taken.append(piece)
+            size_bytes -= len(piece)
+            self._skip(len(piece))
         return b"".join(taken)
 
     def take_number(self) -> int:
         """Read a varint."""
-        number = shift = 0
-        while (octet := self.take(1)[0]) >= 0x80:
-            number |= (octet & 0x7F) << shift
-            shift += 7
-        return number | octet << shift
+        number, weight = 0, 1
+        while True:
+            octet = self._parts[-1][self._offset]
+            self._skip(1)
+            number += (octet & 0x7F) * weight
+            if octet < 0x80:
+                return number
+            weight *= 0x80
+
+    def _skip(self, size_bytes: int) -> None:
+        self._offset += size_bytes
+        if self._offset == len(self._parts[-1]):
+            self.held_bytes -= len(self._parts.pop())
+            self._offset = 0
 
 
 def json_pieces(descriptor: Descriptor, parts: Parts, size_bytes: int) -> Iterator[bytes]:
@@ -71,15 +77,16 @@ def json_pieces(descriptor: Descriptor, parts: Parts, size_bytes: int) -> Iterat
     while parts.left_bytes > end_bytes:
         # ``number`` is the value of a varint field, or the length of any other field.
         tag, number = parts.take_number(), parts.take_number()
-        field = descriptor.fields_by_number[tag >> 3]
-        inner = field.message_type
-        if inner is not None and number > PIECE_BYTES and any(child.message_type for child in inner.fields):
-            yield fields.flush() + fields.begin(field.name, is_list=is_repeated(field))
-            yield from json_pieces(inner, parts, number)
-            continue
-        fields.unwritten += varint(tag) + varint(number)
-        if tag & 7 == _LENGTH_DELIMITED:  # the API has no fixed32 or fixed64 fields
-            fields.unwritten += parts.take(number)
+        if number > PIECE_BYTES:
+            field = descriptor.fields_by_number[tag >> 3]
+            inner = field.message_type
+            if inner is not None and any(child.message_type for child in inner.fields):
+                yield fields.flush() + fields.begin(field.name, is_list=is_repeated(field))
+                yield from json_pieces(inner, parts, number)
+                continue
+        # The API has no fixed32 or fixed64 fields.
+        content = parts.take(number) if tag & 7 == _LENGTH_DELIMITED else b""
+        fields.unwritten += b"%b%b%b" % (varint(tag), varint(number), content)
         if len(fields.unwritten) > PIECE_BYTES:
             yield fields.flush()
     yield fields.flush() + fields.end()
