@@ -88,7 +88,7 @@ spec:
                   required: [name]
                   description: >-
                     The KVCluster. If you change its name, the user and its Secret move there; to a standby, at its
-                    promotion.
+                    switchover.
                   x-kubernetes-validations:
                     - rule: >-
                         has(self.__namespace__) == has(oldSelf.__namespace__)

@@ -52,7 +52,7 @@ _COMMANDS: Final = {
     "log": ("dump:log", "Print the Raft log in a member's data directory."),
     "make-mirror": ("mirror:make_mirror", "Copy keys to another cluster, and keep the copy up to date."),
     "member": ("member:member", "List, add, remove, update and promote members."),
-    "migrate": ("migrate:migrate", "Follow a running etcd or kvcluster, and take over from it."),
+    "migrate": ("migrate:migrate", "Follow a running etcd or kvcluster, and switch over from it."),
     "move-leader": ("maintenance:move_leader", "Make another member the leader."),
     "options": ("maintenance:options", "Print the global options."),
     "put": ("kv:put", "Write a key."),

@@ -164,7 +164,7 @@ migrate = LazyGroup(
             type=DURATION,
             default="5s",
             show_default=True,
-            help="Refuse a switch that would stop writes for longer.",
+            help="Refuse a switchover that would stop writes for longer.",
         ),
         click.Option(
             ["--scratch-dir"],
@@ -181,9 +181,9 @@ migrate = LazyGroup(
         ),
         *global_options(has_environment=False),
     ],
-    help="Follow a running etcd or kvcluster, and take over from it.\n\n"
+    help="Follow a running etcd or kvcluster, and switch over from it.\n\n"
     "With --from, kvctl runs the replicator.  It copies that source into the new cluster at --endpoints (the"
-    " initial sync), and then applies the source's changes at the same revisions.  It runs until the switch."
+    " initial sync), and then applies the source's changes at the same revisions.  It ends at the switchover."
     "  The options that begin with --from can also be set in the environment,"
     " as KVCTL_FROM, KVCTL_FROM_PASSWORD and so on.",
 )
@@ -247,7 +247,7 @@ def _warn_of_probes(response: FollowStatusResponse) -> None:
 @click.option(
     "--force",
     is_flag=True,
-    help="Take over at once from a source that is gone.  What hasn't arrived is lost, and the source is not"
+    help="Fail over at once from a source that is gone.  What hasn't arrived is lost, and the source is not"
     " fenced.",
 )
 @click.option("--skip-hash-check", is_flag=True, help="Don't compare HashKV of both sides.")
@@ -255,11 +255,11 @@ def _warn_of_probes(response: FollowStatusResponse) -> None:
 @click.option(
     "--watch-source",
     type=DURATION,
-    help="After the switch, or after an earlier one, watch the source for this long.  Fail if clients still"
+    help="After this or an earlier switchover, watch the source for this long.  Fail if clients still"
     " renew leases or change users there.",
 )
 def switch(force: bool, skip_hash_check: bool, timeout: float, watch_source: float | None) -> None:
-    """Stop the source's writes, compare both sides, and let this cluster take over."""
+    """Stop the source's writes, compare both sides, and switch over to this cluster."""
     if watch_source is not None and (force or watch_source < _MIN_WATCH_S):
         raise click.UsageError(f"--watch-source needs at least {_MIN_WATCH_S}s, and a switch without --force")
     parent = click.get_current_context().parent

@@ -145,7 +145,7 @@ def test_mistakes_are_shown_and_can_be_corrected(workload: Kubernetes, etcd: str
     assert wrong.removeprefix("http://") in wait_for_reason(again, "FollowInterrupted")["message"]
     with pytest.raises(CommandFailedError, match="initial sync"):
         workload.execute("again-0", "kvctl", "put", "too", "early")
-    with pytest.raises(CommandFailedError, match="can't be removed before the promotion"):
+    with pytest.raises(CommandFailedError, match="can't be removed before the switchover"):
         workload.patch("kvcluster", "again", {"spec": {"follow": None}})
     change(endpoints=[etcd])
     again.scale(3)

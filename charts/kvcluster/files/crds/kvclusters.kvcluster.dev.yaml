@@ -71,7 +71,7 @@ spec:
                 || oldSelf.status.conditions.exists(c, c.reason == 'NotEmpty')))
               fieldPath: .spec.follow
               message: >-
-                follow can't be removed before the promotion: the cluster would accept no writes. Set follow.promote, or
+                follow can't be removed before the switchover: the cluster would accept no writes. Set follow.promote, or
                 delete the cluster
             - rule: >-
                 !has(self.spec.backup) || !has(self.spec.backup.autoRestore) || !self.spec.backup.autoRestore
@@ -892,8 +892,8 @@ spec:
                       minLength: 1
                       maxLength: 253
                       description: >-
-                        The protocol that the client port declares, in the headless Service too. The default is tcp; existing
-                        Services keep theirs. With grpc or http2, turn off your mesh's retries, or it may apply a write twice.
+                        The protocol that the client port declares, in the headless Service too. The default is tcp.
+                        With grpc or http2, turn off your mesh's retries, or it may apply a write twice.
                     nodePort:
                       type: integer
                       format: int32
@@ -1409,7 +1409,7 @@ spec:
                   description: >-
                     Makes a new cluster a copy of a running etcd or KVCluster, its source, and keeps it up to date at the
                     same revisions until it is promoted. The replicator runs in the pod NAME-follower-0. You can remove this section
-                    after the promotion.
+                    after the switchover.
                   x-kubernetes-validations:
                     - rule: "!has(self.tls) || self.endpoints.all(url, url.startsWith('https:'))"
                       message: with tls, the endpoints must begin with https
@@ -1458,13 +1458,13 @@ spec:
                       type: boolean
                       description: >-
                         Whether writes and linearizable reads are forwarded to the source, so that clients can move over before the
-                        promotion. The default is true. Set false for a standby, which then serves reads without its
-                        source. If the source has authentication on, writes are refused until the promotion.
+                        switchover. The default is true. Set false for a standby, which then serves reads without its
+                        source. If the source has authentication on, writes are refused until the switchover.
                     promote:
                       type: string
                       enum: [Switch, Force]
                       description: >-
-                        Set it to take over, once the cluster follows. Switch fences the source against writes and compares both
+                        Starts a switchover, once the cluster follows. Switch fences the source against writes and compares both
                         sides first. Force doesn't touch the source, and loses the writes that have not arrived.
                     replaceCopyAt:
                       type: integer
@@ -1478,10 +1478,10 @@ spec:
                       format: int32
                       minimum: 1
                       maximum: 600
-                      description: A switch is refused if it would stop writes for longer. The default is 5.
+                      description: A switchover is refused if it would stop writes for longer. The default is 5.
                     skipHashCheck:
                       type: boolean
-                      description: Whether a switch goes ahead without comparing both sides. The default is false.
+                      description: Whether a switchover goes ahead without comparing both sides. The default is false.
                     resources:
                       type: object
                       description: Resources of the replicator. By default, they are derived from those of the members.
@@ -2339,7 +2339,7 @@ spec:
                   type: object
                   required: [phase]
                   description: >-
-                    How spec.follow is going. The revisions are updated every 15 seconds at most. After the promotion,
+                    How spec.follow is going. The revisions are updated every 15 seconds at most. After the switchover,
                     this stays as a record.
                   properties:
                     phase:
@@ -2358,7 +2358,7 @@ spec:
                       type: integer
                       format: int64
                       description: >-
-                        The cluster has all that the source had this long ago. It is set from the initial sync until the promotion.
+                        The cluster has all that the source had this long ago. It is set from the initial sync until the switchover.
                     message: {type: string, description: "What happens, or what is wrong."}
                     syncTime:
                       type: string
@@ -2367,11 +2367,11 @@ spec:
                         The cluster has all that the source had at this time. It is missing while the cluster keeps up.
                     sourceClusterID:
                       type: string
-                      description: The ID of the cluster that this one follows, or has taken over from.
+                      description: The ID of the cluster that this one follows, or has replaced.
                     switchGeneration:
                       type: integer
                       format: int64
-                      description: The generation of the spec for which a switch was requested. Each gets one try.
+                      description: The generation of the spec for which a switchover was requested. Each gets one try.
                     checkTime:
                       type: string
                       format: date-time
