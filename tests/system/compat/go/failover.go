@@ -110,12 +110,27 @@ func leaseSurvives(t *T) {
 	t.revoke(id)
 }
 
+// announcedWatcher reports each watch that its client begins.
+type announcedWatcher struct {
+	clientv3.Watcher
+	begun *atomic.Bool
+}
+
+func (w announcedWatcher) Watch(ctx context.Context, key string, options ...clientv3.OpOption) clientv3.WatchChan {
+	w.begun.Store(true)
+	return w.Watcher.Watch(ctx, key, options...)
+}
+
 func mutexSurvives(t *T) {
+	var isWaiting atomic.Bool
+	t.cli = t.another()
+	t.cli.Watcher = announcedWatcher{t.cli.Watcher, &isWaiting}
 	mutex := concurrency.NewMutex(t.session(concurrency.WithTTL(10)), t.key("lock"))
 	t.must(mutex.Lock(t.ctx))
 	waiting := concurrency.NewMutex(t.session(), t.key("lock"))
 	gained := make(chan error, 1)
 	go func() { gained <- waiting.Lock(t.ctx) }()
+	t.eventually("the other waits", isWaiting.Load) // a client doesn't repeat a write that the kill interrupts
 	t.replaceLeader()
 	select {
 	case err := <-gained:

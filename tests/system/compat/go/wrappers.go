@@ -171,6 +171,7 @@ func mirrored(t *T) {
 }
 
 func namingEndpoints(t *T) {
+	t.cli = t.alone() // the manager's reads are serializable
 	manager, err := endpoints.NewManager(t.cli, t.key("service"))
 	t.must(err)
 	t.must(manager.AddEndpoint(t.ctx, t.key("service/one"), endpoints.Endpoint{Addr: "127.0.0.1:1", Metadata: "first"}))
