@@ -125,7 +125,8 @@ async def _accepted_all(server: SplitResult) -> None:
 
     asyncio leaks a socket that it is accepting while its server closes, and the warning fails a later test.
     """
-    reader, writer = await asyncio.open_connection(server.hostname, server.port)
-    with contextlib.closing(writer):
-        writer.write_eof()
-        await reader.read()
+    with contextlib.suppress(ConnectionError):  # it has stopped, as members do at Ctrl-C
+        reader, writer = await asyncio.open_connection(server.hostname, server.port)
+        with contextlib.closing(writer):
+            writer.write_eof()
+            await reader.read()
