@@ -49,6 +49,23 @@ def test_a_view_shows_whole_revisions(kv, space):
         view.wait(bool)
 
 
+def test_reading_a_state_makes_no_difference_to_another(kv, space):
+    for name in b"a", b"\xff", b"gone":
+        kv.put(space.encode() + name, name)
+    with kv.view(space) as one, kv.view(space) as other:
+        read, unread = one.state, other.state
+        assert list(read.values()) == sorted(kv.get_prefix(space), key=lambda record: record.key)
+        assert not read._differs_from(unread)
+        assert unread.changes_since(read) == []
+    with kv.view(space) as before:
+        earlier = before.state
+    kv.txn(success=[op_delete(space + "gone"), op_put(space + "a", "new")])
+    with kv.view(space) as after:
+        assert after.state._differs_from(earlier)
+        changes = [(one.record.value, one.previous.value) for one in after.state.changes_since(earlier)]
+    assert changes == [(b"new", b"a"), (b"", b"gone")]
+
+
 async def test_a_quiet_view_keeps_up_and_ends_with_its_client(client, space):
     view = client.view(space, stale_after_s=1)
     with pytest.raises(RuntimeError, match="async with"):

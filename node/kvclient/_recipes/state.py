@@ -1,15 +1,21 @@
 """The keys of a prefix at one revision."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import compress
+from operator import is_not
 from types import EllipsisType
-from typing import Any, Final, overload
+from typing import Any, Final, TypeAlias, overload
 
-from kvclient.records import Change, Record
+from kvclient.records import Change, Record, Row, record_of
 
 __all__ = ["State"]
 
 # Hash buckets are shared between states, and copied on write.  With 100,000 keys, a change copies 400 keys.
 _BUCKETS: Final = 256
+
+# A loaded key stays a row until it is first read.  Otherwise the garbage collector would take a third of a
+# large load's time, because it visits all records again and again.
+_Bucket: TypeAlias = dict[str, Record | Row]
 
 
 class State(Mapping[str, Record]):
@@ -30,7 +36,7 @@ class State(Mapping[str, Record]):
     ) -> None:
         self.revision = revision
         self.is_stale = is_stale
-        self._buckets: list[dict[str, Record]] = [{}] * _BUCKETS
+        self._buckets: list[_Bucket] = [{}] * _BUCKETS
         self._write((records or {}).items())
 
     @overload
@@ -44,19 +50,17 @@ class State(Mapping[str, Record]):
     def changes_since(self, earlier: "State") -> list[Change]:
         """Return the keys that differ, in key order.  A deletion has this state's revision."""
         changes = []
-        for old, new in zip(earlier._buckets, self._buckets, strict=True):
-            if old is not new:
-                for name in old.keys() - new.keys():
-                    changes.append(
-                        Change(Record(old[name].key, b"", self.revision, 0, 0, 0), True, old[name])
-                    )
-                for name, record in new.items():
-                    if (previous := old.get(name)) is not record and previous != record:
-                        changes.append(Change(record, False, previous))
+        for old, new in self._unshared_buckets(earlier):
+            for name in old.keys() - new.keys():
+                gone = _record(old, name)
+                changes.append(Change(Record(gone.key, b"", self.revision, 0, 0, 0), True, gone))
+            for name in _written(old, new):
+                changes.append(Change(_record(new, name), False, _record(old, name) if name in old else None))
         return sorted(changes, key=lambda change: change.record.key)
 
     def __getitem__(self, name: str) -> Record:
-        return self._buckets[hash(name) % _BUCKETS][name]
+        bucket = self._buckets[hash(name) % _BUCKETS]
+        return found if type(found := bucket[name]) is Record else _record(bucket, name)
 
     def __iter__(self) -> Iterator[str]:
         return iter(sorted(name for bucket in self._buckets for name in bucket))
@@ -77,14 +81,23 @@ class State(Mapping[str, Record]):
         state._write(writes)
         return state
 
-    def _load(self, names: Iterable[str], records: Iterable[Record]) -> None:
-        """Add records in place.  Only for a new state, which nobody has seen yet."""
+    def _load(self, names: Iterable[str], rows: Iterable[Row]) -> None:
+        """Add rows in place.  Only for a new state, which nobody has seen yet."""
         buckets = self._buckets = [bucket or {} for bucket in self._buckets]  # the empty one is shared
-        for name, record in zip(names, records, strict=True):
-            buckets[hash(name) % _BUCKETS][name] = record
+        for name, row in zip(names, rows, strict=True):
+            buckets[hash(name) % _BUCKETS][name] = row
 
     def _differs_from(self, earlier: "State | None") -> bool:
-        return earlier is None or self.is_stale != earlier.is_stale or self._buckets != earlier._buckets
+        if earlier is None or self.is_stale != earlier.is_stale:
+            return True
+        return any(
+            len(old) != len(new) or next(_written(old, new), None) is not None
+            for old, new in self._unshared_buckets(earlier)
+        )
+
+    def _unshared_buckets(self, earlier: "State") -> Iterator[tuple[_Bucket, _Bucket]]:
+        old, new = earlier._buckets, self._buckets
+        return compress(zip(old, new, strict=True), map(is_not, old, new))
 
     def _write(self, writes: Iterable[tuple[str, Record | None]]) -> None:
         buckets = self._buckets
@@ -97,3 +110,21 @@ class State(Mapping[str, Record]):
                 buckets[index].pop(name, None)
             else:
                 buckets[index][name] = record
+
+
+def _record(bucket: _Bucket, name: str) -> Record:
+    """Any thread may call this: it adds no key, and the entry keeps its meaning."""
+    found = bucket[name]
+    if isinstance(found, tuple):
+        found = bucket[name] = record_of(found)
+    return found
+
+
+def _written(old: _Bucket, new: _Bucket) -> Iterator[str]:
+    """Yield the names that are missing in ``old``, or have another record there."""
+    for name, entry in new.items():
+        previous = old.get(name)
+        if previous is not entry and (
+            previous is None or (previous != entry and _record(old, name) != _record(new, name))
+        ):
+            yield name

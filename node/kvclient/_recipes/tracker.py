@@ -27,7 +27,7 @@ from kvclient._services.watch import WatchBatch, Watcher
 from kvclient._transport.retry import is_temporary
 from kvclient.errors import ClientClosedError, CompactedError, KvClientError, as_client_error, without_frames
 from kvclient.keys import KeyRange, as_bytes, as_text, prefix
-from kvclient.records import Record, records_of
+from kvclient.records import Record, Row, record_of, rows_of
 
 __all__ = ["STALE_AFTER_S", "Tracker"]
 
@@ -252,10 +252,10 @@ class Tracker:
         return state
 
     def _load(self, state: State, pairs: Sequence[kv_pb2.KeyValue]) -> None:
-        records = records_of(pairs)
-        if any(RECEIPTS in record.key for record in records):
-            records = records_of(filter(self._is_visible, pairs))
-        state._load(map(self._name_of, records), records)
+        rows = rows_of(pairs)
+        if RECEIPTS.encode() in b"".join([row[0] for row in rows]):
+            rows = rows_of(filter(self._is_visible, pairs))
+        state._load(self._names_of(rows), rows)
 
     def _apply(self, batch: WatchBatch, base_revision: int) -> None:
         events = [event for event in batch.events if event.kv.mod_revision > base_revision]
@@ -268,11 +268,10 @@ class Tracker:
         )
 
     def _writes(self, events: Iterable[kv_pb2.Event]) -> Iterator[tuple[str, Record | None]]:
-        for event in events:
-            if self._is_visible(event.kv):
-                is_deletion = event.type == kv_pb2.Event.DELETE
-                record = Record.from_message(event.kv)
-                yield self._name_of(record), None if is_deletion else record
+        events = [event for event in events if self._is_visible(event.kv)]
+        rows = rows_of([event.kv for event in events])
+        for event, name, row in zip(events, self._names_of(rows), rows, strict=True):
+            yield name, None if event.type == kv_pb2.Event.DELETE else record_of(row)
 
     async def _check_freshness(self, watcher: Watcher) -> None:
         """Confirm the state, or raise if the keys must be read again."""
@@ -330,7 +329,6 @@ class Tracker:
     def _is_visible(self, pair: kv_pb2.KeyValue) -> bool:
         return not is_hidden_receipt(pair.key, self._prefix)
 
-    def _name_of(self, record: Record) -> str:
-        if self._prefix.isascii():
-            return record.key[len(self._prefix) :]
-        return as_text(as_bytes(record.key)[len(self._prefix) :])  # It may end within a character.
+    def _names_of(self, rows: list[Row]) -> list[str]:
+        start = len(self._prefix)
+        return [row[0][start:].decode("utf-8", "surrogateescape") for row in rows]
