@@ -1,6 +1,8 @@
 """Sizes, durations, quotes and JSON are formatted like in etcdctl."""
 
+import io
 import json
+from contextlib import redirect_stdout
 
 import pytest
 from google.protobuf.json_format import MessageToDict
@@ -9,7 +11,13 @@ from hypothesis import strategies as st
 from kvnode.pb import kv_pb2, rpc_pb2
 from kvnode.rpc.json.writer import write_message
 from kvtools.output.go_text import duration, quoted, size
-from kvtools.output.gojson import _any_fields, dumps, message_fields
+from kvtools.output.gojson import message_fields, messages, write_json
+
+
+def dumps(value: object) -> str:
+    with redirect_stdout(io.TextIOWrapper(io.BytesIO())) as stream:
+        write_json(value)
+        return stream.buffer.getvalue().decode().removesuffix("\n")
 
 
 @pytest.mark.parametrize(
@@ -60,7 +68,7 @@ def test_json_output_omits_zeroes_and_uses_the_names_of_the_api() -> None:
             rpc_pb2.ResponseOp(response_put=rpc_pb2.PutResponse()),
         ],
     )
-    assert message_fields(response) == {
+    assert json.loads(dumps(message_fields(response))) == {
         "header": {"cluster_id": 2**64 - 1, "revision": 3},
         "responses": [
             {"Response": {"response_range": {"kvs": [{"key": "aw==", "value": "/w=="}], "count": 1}}},
@@ -87,5 +95,12 @@ _PAIRS = st.builds(
 def test_the_shortcuts_for_pairs_write_the_same_json_as_reflection(kind, pair, previous):
     event = kv_pb2.Event(type=kind, kv=pair, prev_kv=previous)
     for message in event, event.kv:
-        assert dumps(message_fields(message)) == dumps(_any_fields(message))
+        assert dumps(messages([message])) == dumps([message_fields(message)])
     assert json.loads(write_message(event)) == MessageToDict(event, preserving_proto_field_name=True)
+
+
+@pytest.mark.parametrize("count", [1, 256, 257, 600])
+def test_long_lists_are_written_in_their_places(count):
+    pairs = [kv_pb2.KeyValue(key=b"%d" % number) for number in range(count)]
+    slow = list(map(message_fields, pairs))
+    assert dumps([messages(pairs), "<\\ud800", messages(pairs[:1])]) == dumps([slow, "<\\ud800", slow[:1]])

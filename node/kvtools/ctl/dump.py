@@ -118,11 +118,10 @@ def hashkv(path: Path, rev: int, scratch: Path | None) -> None:
 
 def _print(documents: Iterator[dict[str, object]]) -> None:
     from kvtools.offline import SnapshotFileError
-    from kvtools.output.gojson import dumps
-    from kvtools.output.stdout import write_line
+    from kvtools.output.gojson import write_json
 
     try:
         for document in documents:
-            write_line(dumps(document))
+            write_json(document)
     except SnapshotFileError as error:
         raise CommandFailedError(str(error)) from None

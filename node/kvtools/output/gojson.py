@@ -6,66 +6,66 @@ It is Go's default encoding of the generated structs: field names as in the .pro
 
 import json
 from binascii import b2a_base64
-from typing import cast
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, cast
 
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 from kvnode.descriptors import is_repeated
 from kvnode.pb.kv_pb2 import Event, KeyValue
 
-__all__ = ["Json", "dumps", "message_fields"]
+from kvtools.output.stdout import write_raw
+
+__all__ = ["Json", "message_fields", "messages", "write_json"]
 
 Json = dict[str, object]
 
 # In Go a oneof is a wrapper struct.  For these messages the wrapper appears in the JSON, with this name.
 _WRAPPED_ONEOFS = {"ResponseOp": "Response", "RequestOp": "Request"}
+# Marks the place of a `_LongList`.  No text has this character, because it can't be encoded.
+_GAP: Final = "\ud800"
+_ITEMS_PER_WRITE: Final = 256
 
 
-def dumps(value: object) -> str:
-    """Return JSON in one line, with HTML characters escaped, as Go's encoder does."""
-    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False, check_circular=False)
+class _LongList:
+    """Pairs or events.  A response may have millions, and reflection takes ten times as long."""
+
+    def __init__(self, items: Sequence[Any]) -> None:
+        self._items = items
+
+    def pieces(self) -> Iterator[bytes]:
+        items = self._items
+        encode = _pair if isinstance(items[0], KeyValue) else _event
+        for at in range(0, len(items), _ITEMS_PER_WRITE):
+            yield b",".join(map(encode, items[at : at + _ITEMS_PER_WRITE]))
+
+
+def write_json(value: object) -> None:
+    """Write JSON in one line, with HTML characters escaped, as Go's encoder does."""
+    lists: list[_LongList] = []
+
+    def leave_gap(items: _LongList) -> list[str]:
+        lists.append(items)
+        return [_GAP]
+
+    text = json.dumps(
+        value, separators=(",", ":"), ensure_ascii=False, check_circular=False, default=leave_gap
+    )
     for character in "<>&\u2028\u2029":
         text = text.replace(character, f"\\u{ord(character):04x}")
-    return text
+    unwritten, *rest = (part.encode("utf-8", "surrogateescape") for part in text.split(f'"{_GAP}"'))
+    for items, following in zip(lists, rest, strict=True):
+        for number, piece in enumerate(items.pieces()):
+            if number:
+                write_raw(unwritten)
+                unwritten = b","
+            unwritten += piece
+        unwritten += following
+    write_raw(unwritten + b"\n")
 
 
 def message_fields(message: Message) -> Json:
-    """Return the non-zero fields of a message, in declaration order."""
-    # A response may have millions of these, and reflection takes five times as long.
-    if isinstance(message, KeyValue):
-        return _pair_fields(message)
-    if isinstance(message, Event):
-        return _event_fields(message)
-    return _any_fields(message)
-
-
-def _pair_fields(pair: KeyValue) -> Json:
-    fields: Json = {}
-    if key := pair.key:
-        fields["key"] = _base64(key)
-    if number := pair.create_revision:
-        fields["create_revision"] = number
-    if number := pair.mod_revision:
-        fields["mod_revision"] = number
-    if number := pair.version:
-        fields["version"] = number
-    if value := pair.value:
-        fields["value"] = _base64(value)
-    if number := pair.lease:
-        fields["lease"] = number
-    return fields
-
-
-def _event_fields(event: Event) -> Json:
-    fields: Json = {"type": event.type} if event.type else {}
-    if event.HasField("kv"):
-        fields["kv"] = _pair_fields(event.kv)
-    if event.HasField("prev_kv"):
-        fields["prev_kv"] = _pair_fields(event.prev_kv)
-    return fields
-
-
-def _any_fields(message: Message) -> Json:
+    """Return the non-zero fields of a message, in declaration order, for `write_json`."""
     fields = {
         field.name: _value(field, value)
         for field, value in sorted(message.ListFields(), key=lambda pair: pair[0].index)
@@ -74,19 +74,55 @@ def _any_fields(message: Message) -> Json:
     return {wrapper: fields} if wrapper else fields
 
 
+def messages(items: Sequence[Message]) -> object:
+    """Like `message_fields`, for a list that isn't empty."""
+    return _LongList(items) if isinstance(items[0], KeyValue | Event) else list(map(message_fields, items))
+
+
+def _pair(pair: KeyValue) -> bytes:
+    key, value, lease = pair.key, pair.value, pair.lease
+    created, modified, version = pair.create_revision, pair.mod_revision, pair.version
+    if (
+        key and value and created and modified and version and not lease
+    ):  # The usual pair takes a quarter less.
+        return b'{"key":"%b","create_revision":%d,"mod_revision":%d,"version":%d,"value":"%b"}' % (
+            b2a_base64(key, newline=False),
+            created,
+            modified,
+            version,
+            b2a_base64(value, newline=False),
+        )
+    text = b',"key":"%b"' % b2a_base64(key, newline=False) if key else b""
+    if created:
+        text += b',"create_revision":%d' % created
+    if modified:
+        text += b',"mod_revision":%d' % modified
+    if version:
+        text += b',"version":%d' % version
+    if value:
+        text += b',"value":"%b"' % b2a_base64(value, newline=False)
+    if lease:
+        text += b',"lease":%d' % lease
+    return b"{%b}" % text[1:]
+
+
+def _event(event: Event) -> bytes:
+    text = b',"type":%d' % kind if (kind := event.type) else b""
+    if event.HasField("kv"):
+        text += b',"kv":' + _pair(event.kv)
+    if event.HasField("prev_kv"):
+        text += b',"prev_kv":' + _pair(event.prev_kv)
+    return b"{%b}" % text[1:]
+
+
 def _value(field: FieldDescriptor, value: object) -> object:
-    if is_repeated(field):
-        return [_single(field, item) for item in cast("list[object]", value)]
-    return _single(field, value)
+    if not is_repeated(field):
+        return _single(value)
+    items = cast("Sequence[Any]", value)
+    return messages(items) if field.message_type else list(map(_single, items))
 
 
-def _single(field: FieldDescriptor, value: object) -> object:
+def _single(value: object) -> object:
     if isinstance(value, Message):
         return message_fields(value)
-    if isinstance(value, bytes):
-        return _base64(value)
-    return value
-
-
-def _base64(data: bytes) -> str:
-    return b2a_base64(data, newline=False).decode()
+    return b2a_base64(value, newline=False).decode() if isinstance(value, bytes) else value

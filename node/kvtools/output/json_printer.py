@@ -11,7 +11,7 @@ from kvclient._services.watch import WatchBatch
 from kvnode.pb import rpc_pb2
 
 from kvtools.output.go_text import duration
-from kvtools.output.gojson import Json, dumps, message_fields
+from kvtools.output.gojson import Json, message_fields, messages, write_json
 from kvtools.output.message_printer import MessagePrinter
 from kvtools.output.printer import (
     ClusterState,
@@ -36,18 +36,17 @@ class JsonPrinter(MessagePrinter):
         self._is_hex = is_hex
 
     def message(self, message: Message) -> None:
-        _write(message_fields(message))
+        write_json(message_fields(message))
 
     def watch(self, batch: WatchBatch) -> None:
         if batch.is_progress and not batch.response.canceled:
             # Not JSON, but etcdctl prints this line in every format.
             write_line(f"progress notify: {batch.revision}")
         response = batch.response
-        events: list[Json] | None = [message_fields(event) for event in response.events] or None
-        _write(
+        write_json(
             {
                 "Header": message_fields(response.header),
-                "Events": events,
+                "Events": messages(response.events) if response.events else None,
                 "CompactRevision": response.compact_revision,
                 "Canceled": response.canceled,
                 "Created": response.created,
@@ -55,7 +54,7 @@ class JsonPrinter(MessagePrinter):
         )
 
     def lease_granted(self, response: rpc_pb2.LeaseGrantResponse) -> None:
-        _write(
+        write_json(
             {
                 **message_fields(response.header),
                 "ID": response.ID,
@@ -65,11 +64,11 @@ class JsonPrinter(MessagePrinter):
         )
 
     def lease_renewed(self, response: rpc_pb2.LeaseKeepAliveResponse) -> None:
-        _write({**message_fields(response.header), "ID": response.ID, "TTL": response.TTL})
+        write_json({**message_fields(response.header), "ID": response.ID, "TTL": response.TTL})
 
     def lease_time_to_live(self, response: rpc_pb2.LeaseTimeToLiveResponse, *, with_keys: bool) -> None:
         keys = [base64.b64encode(key).decode() for key in response.keys]
-        _write(
+        write_json(
             {
                 **message_fields(response.header),
                 "id": response.ID,
@@ -80,7 +79,7 @@ class JsonPrinter(MessagePrinter):
         )
 
     def leases(self, response: rpc_pb2.LeaseLeasesResponse) -> None:
-        _write(
+        write_json(
             {
                 **message_fields(response.header),
                 "leases": [{"id": lease.ID} for lease in response.leases],
@@ -93,7 +92,7 @@ class JsonPrinter(MessagePrinter):
             self.message(response)
             return
         header = response.header
-        _write(
+        write_json(
             {
                 "header": {
                     "cluster_id": f"{header.cluster_id:x}",
@@ -137,10 +136,10 @@ class JsonPrinter(MessagePrinter):
                 "parentId": f"{history.parent_id:016x}" if history.parent_id else "",
                 "branchRevision": history.branch_revision,
             }
-        _write(fields)
+        write_json(fields)
 
     def endpoint_status(self, reports: Sequence[EndpointStatus]) -> None:
-        _write(
+        write_json(
             [{"Endpoint": report.endpoint, "Status": message_fields(report.response)} for report in reports]
         )
 
@@ -155,15 +154,15 @@ class JsonPrinter(MessagePrinter):
             if report.error:
                 document["error"] = report.error
             documents.append(document)
-        _write(documents)
+        write_json(documents)
 
     def endpoint_hashes(self, reports: Sequence[EndpointHash]) -> None:
-        _write(
+        write_json(
             [{"Endpoint": report.endpoint, "HashKV": message_fields(report.response)} for report in reports]
         )
 
     def defragmented(self, reports: Sequence[EndpointDefrag]) -> None:
-        _write(
+        write_json(
             [
                 {"endpoint": report.endpoint, "took": duration(report.took_s), "error": report.error}
                 for report in reports
@@ -171,7 +170,7 @@ class JsonPrinter(MessagePrinter):
         )
 
     def file_hash(self, result: FileHash) -> None:
-        _write(
+        write_json(
             {
                 "hash": result.hash,
                 "hashRevision": result.hash_revision,
@@ -180,7 +179,7 @@ class JsonPrinter(MessagePrinter):
         )
 
     def snapshot_saved(self, saved: SavedFile) -> None:
-        _write(
+        write_json(
             {
                 "path": str(saved.path),
                 "size": saved.size_bytes,
@@ -191,7 +190,7 @@ class JsonPrinter(MessagePrinter):
         )
 
     def snapshot_status(self, status: SnapshotFileStatus) -> None:
-        _write(
+        write_json(
             {
                 "hash": status.hash,
                 "revision": status.revision,
@@ -205,7 +204,7 @@ class JsonPrinter(MessagePrinter):
         )
 
     def snapshot_restored(self, restored: RestoredSnapshot) -> None:
-        _write(
+        write_json(
             {
                 "dataDir": str(restored.data_dir),
                 "name": restored.name,
@@ -214,7 +213,3 @@ class JsonPrinter(MessagePrinter):
                 "revision": restored.revision,
             }
         )
-
-
-def _write(value: object) -> None:
-    write_line(dumps(value))
