@@ -5,8 +5,15 @@ a short command spends most of its time on imports.
 """
 
 import os
-import signal
 import sys
+
+from kvtools.output.stdout import replace_closed_streams
+
+TYPE_CHECKING = False  # see `key_requests`
+if TYPE_CHECKING:
+    import signal
+else:
+    import _signal as signal  # `signal` only adds enums, which would take a fifth of a short command's time.
 
 __all__ = ["main"]
 
@@ -20,6 +27,7 @@ def main() -> None:
     catches_interrupts = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if catches_interrupts:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
+    replace_closed_streams()
     name = os.path.basename(sys.argv[0]).removesuffix(".exe")
     # Try the quick way, which avoids the slow imports.  It returns None if the full command must run.
     is_on_keys = not {"get", "put", "del"}.isdisjoint(sys.argv)

@@ -16,7 +16,7 @@ from kvtools.ctl.commands import (
 from kvtools.ctl.options import global_options
 from kvtools.ctl.session import EXIT_BAD_FEATURE, CommandFailedError, Session, describe, say
 from kvtools.ctl.values import HEX_ID, LEASE_ID, REVISION
-from kvtools.output.stdout import echo, flush
+from kvtools.output.stdout import echo, flush, replace_closed_streams
 
 __all__ = ["exit_code_after", "kvctl", "main", "run", "run_tree"]
 
@@ -131,6 +131,7 @@ def run(args: Sequence[str], etcd_name: str = "") -> int:
 
 def run_tree(tree: click.Group, name: str, args: Sequence[str], session: Session) -> int:
     """Like `run`, for a program that has kvctl's commands among its own."""
+    replace_closed_streams()
     if sys.platform == "win32" and isinstance(sys.stdout, io.TextIOWrapper):
         # A pipe or file would get the system's code page, which lacks most characters.
         sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")

@@ -3,7 +3,7 @@
 A server sends a message only if the call has succeeded.  So headers are decoded only after a failure.
 """
 
-import socket
+import _socket
 import time
 from io import BytesIO
 
@@ -63,7 +63,7 @@ class PlainMessage:
 class PlainGrpc:
     """One connection.  Calls raise TimeoutError, another OSError, or a ValueError."""
 
-    def __init__(self, connection: socket.socket, scheme: str, authority: str, timeout_s: float) -> None:
+    def __init__(self, connection: _socket.socket, scheme: str, authority: str, timeout_s: float) -> None:
         self._connection = connection
         self._scheme = scheme
         self._authority = authority
@@ -71,7 +71,7 @@ class PlainGrpc:
         self._stream = -1
         self._header_blocks: list[bytes] = []
         self.token = b""
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
         connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + _frame(_SETTINGS, 0, 0))
 
     def wait_for_server(self, timeout_s: float) -> None:

@@ -1,7 +1,7 @@
 """Reads the simplest command lines without click, and connects as their options say; see `plain`."""
 
+import _socket  # `socket` wraps it, and would take a quarter of a short command's time.
 import os
-import socket
 
 from kvtools.ctl.plain_grpc import PlainGrpc
 
@@ -66,8 +66,7 @@ def connect(endpoint: str, options: Options, dial_timeout_s: float, timeout_s: f
     scheme, authority, host, port = _parts(endpoint)
     has_tls = options.keys() & _TLS_FILES or options.get("insecure-skip-tls-verify") == "true"
     scheme = scheme or ("https" if has_tls else "http")
-    # For a name that isn't bytes, Python would first import the codec for IDNA.
-    connection = socket.create_connection((host.encode(), port), dial_timeout_s)  # type: ignore[arg-type]
+    connection = _dialed(host, port, dial_timeout_s)
     try:
         if scheme == "https":
             connection = _secured(connection, host, options)
@@ -100,7 +99,27 @@ def _parts(endpoint: str) -> tuple[str, str, str, int]:
     return scheme, authority, host, int(port)
 
 
-def _secured(plain: socket.socket, host: str, options: Options) -> socket.socket:
+def _dialed(host: str, port: int, timeout_s: float) -> _socket.socket:
+    """Like `socket.create_connection`."""
+    failure = OSError("no address")
+    # For a name that isn't bytes, Python would first import the codec for IDNA.
+    for family, kind, protocol, _, address in _socket.getaddrinfo(
+        host.encode(), port, 0, _socket.SOCK_STREAM
+    ):
+        connection = None
+        try:
+            connection = _socket.socket(family, kind, protocol)
+            connection.settimeout(timeout_s)
+            connection.connect(address)
+            return connection
+        except OSError as error:
+            failure = error
+            if connection is not None:
+                connection.close()
+    raise failure
+
+
+def _secured(plain: _socket.socket, host: str, options: Options) -> _socket.socket:
     import ssl
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -112,4 +131,4 @@ def _secured(plain: socket.socket, host: str, options: Options) -> socket.socket
         context.load_verify_locations(options["cacert"])
     if options.keys() & {"cert", "key"}:
         context.load_cert_chain(options["cert"], options["key"], password=b"")
-    return context.wrap_socket(plain, server_hostname=host)
+    return context.wrap_socket(plain, server_hostname=host)  # type: ignore[arg-type]

@@ -6,12 +6,13 @@ escaped on a terminal.  Pipes and files get the exact bytes.
 
 from __future__ import annotations
 
-import re
+import os
 import sys
 from itertools import islice
 
 TYPE_CHECKING = False  # see `kvtools.ctl.key_requests`
 if TYPE_CHECKING:
+    import re
     from collections.abc import Iterable
 
 __all__ = [
@@ -19,6 +20,7 @@ __all__ = [
     "flush",
     "for_stderr",
     "is_terminal",
+    "replace_closed_streams",
     "visible",
     "write_bytes",
     "write_line",
@@ -29,6 +31,18 @@ __all__ = [
 # Control characters except for tabs and line breaks, and bytes that aren't UTF-8.
 _UNSAFE = r"[\x00-\x08\x0b\x0c\x0e-\x1f\x80-\x9f\udc80-\udcff]|\r(?!\n)"
 _LINES_PER_WRITE = 128
+
+
+def replace_closed_streams() -> None:
+    """Open the null device for each standard stream that is closed, as Go does for etcdctl.
+
+    Python has None in its place, and the next socket or file would get the stream's descriptor.
+    """
+    for name, mode in ("stdin", "r"), ("stdout", "w"), ("stderr", "w"):
+        if getattr(sys, name) is None:
+            stream = open(os.devnull, mode, encoding="utf-8", errors="backslashreplace")  # noqa: SIM115
+            os.set_inheritable(stream.fileno(), True)
+            setattr(sys, name, stream)
 
 
 def echo(text: str = "", *, err: bool = False, nl: bool = True) -> None:
@@ -64,6 +78,8 @@ def write_raw(data: bytes) -> None:
 
 def visible(text: str) -> str:
     """Return ``text`` with escapes such as ``\\x1b`` for the characters that a terminal would obey."""
+    import re  # It would take a quarter of a short command's time.
+
     return re.sub(_UNSAFE, _escaped, text)
 
 

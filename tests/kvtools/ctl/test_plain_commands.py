@@ -4,6 +4,7 @@ import socket
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 import hpack
 import pytest
@@ -165,3 +166,20 @@ def test_a_write_is_repeated_only_if_it_was_refused(quick, answer, error):
 def test_short_commands_import_no_large_library(modules, avoided):
     code = f"import sys, {modules}; print(*sys.modules)"
     assert not avoided & set(subprocess.check_output([sys.executable, "-c", code], text=True).split())
+
+
+def test_the_quick_way_avoids_the_slow_parts_of_the_standard_library():
+    code = "import sys, kvtools.ctl.plain; print(*sys.modules)"
+    node = Path(plain.__file__).parents[2]
+    imported = subprocess.check_output([sys.executable, "-S", "-c", code], text=True, cwd=node).split()
+    assert not {"collections", "enum", "importlib", "re", "socket", "typing"} & set(imported)
+
+
+@pytest.mark.parametrize("closed", [">&-", "<&- >&- 2>&-"])
+@pytest.mark.parametrize("more", [[], ["--prev-kv"]], ids=["quick", "full"])
+def test_a_closed_stream_counts_as_the_null_device(single, space, closed, more):
+    command = [sys.executable, "-m", "kvtools", "--endpoints", single.endpoints[0], "put", space, "b", *more]
+    patient = "--dial-timeout=10s", "--command-timeout=10s"
+    done = subprocess.run(["sh", "-c", f'"$@" {closed}', "sh", *command, *patient], capture_output=True)
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert call_kvctl(single.endpoints, *PATIENT, "get", space).stdout == f"{space}\nb\n".encode()
