@@ -104,7 +104,7 @@ def test_the_node_port_and_the_annotations_of_others_survive_changes(api_server:
     assert "nodePort" not in apply()["spec"]["ports"][0]
 
 
-async def test_only_a_new_cluster_declares_a_protocol_by_default() -> None:
+async def test_an_old_service_gets_the_default_protocol_too() -> None:
     def protocols() -> list[str | None]:
         return [one["spec"]["ports"][0].get("appProtocol") for one in world.kube.all(SERVICES, NAMESPACE)]
 

@@ -16,6 +16,15 @@ from kvtest.waiting import DEADLINE_S
 pytestmark = [pytest.mark.nightly, pytest.mark.outside, pytest.mark.fresh_processes]
 
 
+def test_each_reader_gets_other_passwords(tmp_path: Path) -> None:
+    passwords = set()
+    for folder in tmp_path / "one", tmp_path / "other":
+        folder.mkdir()
+        subprocess.run(["bash", "-ec", guide_blocks("run-members.md", "bash")[0]], cwd=folder, check=True)
+        passwords |= {(folder / name).read_text() for name in ("m1/root-password", "shop-password")}
+    assert len(passwords) == 4
+
+
 def test_the_guide_works(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request) -> None:
     certificates, users = guide_blocks("run-members.md", "bash")
     settings = guide_blocks("run-members.md", "ini")[0].splitlines()

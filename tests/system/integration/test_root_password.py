@@ -9,7 +9,9 @@ from pathlib import Path
 
 import pytest
 from kvnode.server.errors import ExitCode
-from kvtest.processes import ClusterProcesses
+from kvtest.processes import ClusterProcesses, MemberProcess
+from kvtest.released.checkouts import RELEASES_0_1
+from kvtest.released.data import NAME, connect, extract
 from kvtest.waiting import wait_until
 
 pytestmark = pytest.mark.costly
@@ -72,6 +74,23 @@ def test_the_password_protects_a_cluster_that_was_open(tmp_path, monkeypatch):
         member.kill()
         member.start()
         assert first_answer_to_a_put(member) == 400
+
+
+def test_the_password_protects_a_cluster_from_before_it_had_an_effect(tmp_path, monkeypatch):
+    extract(RELEASES_0_1[-1], tmp_path)
+    member = MemberProcess(NAME, tmp_path)
+    try:
+        member.restart()
+        with connect(member) as call:
+            call.log_in("root")
+            call("Auth/AuthDisable")
+        assert first_answer_to_a_put(member) == 200
+        monkeypatch.setenv("ETCD_ROOT_PASSWORD", "s3cret")
+        member.kill()
+        member.start()
+        assert first_answer_to_a_put(member) == 400
+    finally:
+        member.kill()
 
 
 def test_a_member_that_joins_a_new_cluster_refuses_or_protects_it(tmp_path, monkeypatch):
