@@ -17,23 +17,33 @@ ROOT = Path(__file__).resolve().parents[2]
 #: With one of these variables, a step runs other tests, or tests something other than this checkout.
 NARROWING = re.compile(
     r"FORMER|KUBECONFIG|KUBE_VERSION|KVNODE_PURE|MEMBERS|MYPYC_OPT_LEVEL|ONLY|PLANT|PYTEST_ADDOPTS"
-    r"|RATE|REPLAY|ROUNDS|SEED|STORY|SUBJECT|YEARS|(E2E|KVOPERATOR|RAFT)_.*"
+    r"|PYTHONOPTIMIZE|RATE|REPLAY|ROUNDS|SEED|STORY|SUBJECT|YEARS|(E2E|KVOPERATOR|RAFT)_.*"
     r"|KVTEST_(?!CHROMIUM|NO_SKIPS|THOROUGH).*"
 )
 
 
-def _print_due(steps: Sequence[Step], due: Sequence[Step]) -> None:
+def _print_due(all_steps: Sequence[Step], steps: Sequence[Step], due: Sequence[Step]) -> None:
     def describe(step: Step) -> str:
         return f"{step.title} (files: {len(step.files)})" if step.is_partial else step.title
 
     for job, is_green in {step.job: step.green for step in steps}.items():
         left = ", ".join(describe(step) for step in due if step.job == job)
-        print(f"make {'green' if is_green else 'nightly':9}{job:12}{f'due: {left}' if left else 'passed'}")
+        chosen = [step.title for step in steps if step.job == job]
+        is_whole = len(chosen) == sum(step.job == job for step in all_steps)
+        state = f"due: {left}" if left else "passed" if is_whole else f"passed: {', '.join(chosen)}"
+        print(f"make {'green' if is_green else 'nightly':9}{job:12}{state}")
 
 
-def _run(steps: Sequence[Step], results: Results, *, again: bool) -> bool:
-    if narrowing := sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name)):
-        print(f"A run with {', '.join(narrowing)} is not recorded.", flush=True)
+def _read_results() -> Results:
+    return Results(Path(os.environ.get("KUBE_DIR") or "/var/tmp/kube", "results"), ROOT)
+
+
+def _run(names: Sequence[str], results: Results, *, again: bool) -> bool:
+    steps = select(read_steps(ROOT), names)
+    narrowing = sorted(name for name, value in os.environ.items() if value and NARROWING.fullmatch(name))
+    notice = f"A run with {', '.join(narrowing)} is not recorded."
+    if narrowing:
+        print(notice, flush=True)
     elif not again and not (steps := results.due(steps)):
         print("All of these steps have passed. AGAIN=1 runs them anyway.")
         return True
@@ -50,7 +60,9 @@ def _run(steps: Sequence[Step], results: Results, *, again: bool) -> bool:
         signal.signal(signal.SIGHUP, stop)
     if not runner.run(steps):
         return False
-    if not narrowing and (edited := results.due(steps)):
+    if narrowing:
+        print(notice)
+    elif edited := _read_results().due(select(read_steps(ROOT), names)):
         print("Edited during the run, and so still due:", *(step.name for step in edited))
         return False
     return True
@@ -67,11 +79,11 @@ def main() -> int:
     if options.action == "packages":
         print(*sorted({package for step in steps for package in step.packages}))
         return 0
-    results = Results(Path(os.environ.get("KUBE_DIR") or "/var/tmp/kube", "results"), ROOT)
+    results = _read_results()
     if options.action == "due":
-        _print_due(steps, due := results.due(steps))
+        _print_due(all_steps, steps, due := results.due(steps))
         return int(bool(due))
-    is_passed = _run(steps, results, again=options.again)
+    is_passed = _run(options.names, results, again=options.again)
     results.end_soak_if_passed(all_steps)
     return int(not is_passed)
 

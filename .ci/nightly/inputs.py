@@ -20,9 +20,10 @@ from nightly.jobs import TABLE, Step
 
 _INSTRUMENTS = "tests/tools/instruments.toml"
 #: The group that matches a file's path is the name of its part. `surface` is apart from its package, which
-#: all tests use, because it reads the changelog.
+#: all tests use, because it reads the changelog. The folders' READMEs are apart from the one at the top.
 _PART = re.compile(
-    r"(?:.*/)?([^/]+\.md)$|tests/.*/released/(surface)\.|tests/support/kvtest/(\w+)"
+    r".*(/README\.md)$|(?:.*/)?([^/]+\.md)$|tests/.*/released/(surface)\.|tests/support/kvtest/(\w+)"
+    r"|tests/system/(compat)/(?:go|java|node|python|probes)/"
     r"|tests/tools/(bench)/.*\.py$|tests/.*/(test_\w+)\.py$"
     rf"|(tests/(?:.*/)?conftest\.py|\.github/|{TABLE}|{_INSTRUMENTS})"
 )
@@ -31,15 +32,23 @@ _MENTION = re.compile(
     r"""([\w-]+\.md)["'#:]|kvtest[./](\w+)|from kvtest import (\([^)]*|.*)|(?:tools/|")(bench)[/"]"""
     r"|from \.(test_\w+)|(?:\.|import )(surface)\b"
 )
+_README_IN_FOLDER = re.compile(r"""/( ["'])?README\.md["'#:]""")
 
 
 class Checkout:
-    """The files that git doesn't ignore, as they were when this object was made."""
+    """The files that git doesn't ignore, as they were when this object was made.
 
-    def __init__(self, root: Path) -> None:
+    A file that was written after ``since`` counts as changed, even if it has its earlier content again.
+    """
+
+    def __init__(self, root: Path, since: "Checkout | None" = None) -> None:
         listed = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
         names = subprocess.check_output(listed, cwd=root, text=True).split("\0")
-        self._contents = {name: (root / name).read_bytes() for name in names if (root / name).is_file()}
+        self._times = {name: (root / name).stat().st_mtime_ns for name in names if (root / name).is_file()}
+        self._contents = {name: (root / name).read_bytes() for name in self._times}
+        for name, written_ns in self._times.items():
+            if since and since._times.get(name) != written_ns:
+                self._contents[name] += b"\n"
         #: The files of each part. All steps depend on those under "".
         self._parts: defaultdict[str, list[str]] = defaultdict(list)
         for name in self._contents:
@@ -86,5 +95,7 @@ class Checkout:
 
 
 def _mentions(texts: Iterable[str]) -> set[str]:
+    texts = list(texts)
     found = (" ".join(groups) for text in texts for groups in _MENTION.findall(text))
-    return set(re.findall(r"[\w.-]+", " ".join(found)))
+    parts = set(re.findall(r"[\w.-]+", " ".join(found)))
+    return parts | {"/README.md"} if any(map(_README_IN_FOLDER.search, texts)) else parts

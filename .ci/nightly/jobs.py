@@ -4,6 +4,7 @@ import re
 import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from difflib import get_close_matches
 from fnmatch import fnmatch
 from pathlib import Path
 
@@ -103,8 +104,13 @@ def select(steps: Sequence[Step], names: Sequence[str]) -> list[Step]:
     def names_of(step: Step) -> set[str]:
         return {step.name, step.job, "green" if step.green else "nightly"}
 
-    if unknown := set(names).difference(*map(names_of, steps)):
-        raise SystemExit(f"there is no job or step {min(unknown)}: see {TABLE}")
+    known = sorted(set().union(*map(names_of, steps)))
+    if unknown := min(set(names).difference(known), default=None):
+        similar = [name for name in known if name.endswith(f"/{unknown}")] or get_close_matches(
+            unknown, known
+        )
+        advice = f"did you mean {' or '.join(similar)}?" if similar else f"see {TABLE}"
+        raise SystemExit(f"there is no job or step {unknown}: {advice}")
     return [step for step in steps if not names or names_of(step) & set(names)]
 
 

@@ -32,7 +32,7 @@ class Results:
     def record(self, step: Step, files: Iterable[str]) -> None:
         """Record that these files have passed. "" stands for a command."""
         self._folder.mkdir(parents=True, exist_ok=True)
-        now = Checkout(self._root)
+        now = Checkout(self._root, since=self._checkout)
         for file in files:
             if now.key(step, file) == self._checkout.key(step, file):  # or else, which version has run?
                 self._path(step, file).touch()

@@ -55,7 +55,8 @@ class Project:
             "JOBS": "0",
             "PYTHONPATH": os.pathsep.join([str(self.root / ".ci"), *sys.path]),
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
-            "PYTEST_PLUGINS": "kvtest.suite.passes,xdist.plugin,_hypothesis_pytestplugin",
+            "PYTEST_PLUGINS": "kvtest.suite.passes,kvtest.suite.outside,xdist.plugin,"
+            "_hypothesis_pytestplugin",
         }
         command = [sys.executable, "-m", "nightly", *arguments]
         return subprocess.Popen(command, cwd=self.root, env=environment | variables)
@@ -129,9 +130,16 @@ def test_the_changelog_makes_no_command_and_no_test_on_kubernetes_due(
             assert before.key(step, file) == after.key(step, file), step.name
 
 
-@pytest.mark.parametrize("name", ["nothing", "sim", "simulation/nothing"])
-def test_an_unknown_name_is_refused(name: str) -> None:
-    with pytest.raises(SystemExit, match=f"no job or step {name}"):
+@pytest.mark.parametrize(
+    ("name", "advice"),
+    [
+        ("xyz", f"see {TABLE}"),
+        ("sim", "did you mean simulation/sim or soak/sim"),
+        ("kubernetes/flx", "did you mean kubernetes/flux"),
+    ],
+)
+def test_an_unknown_name_is_refused(name: str, advice: str) -> None:
+    with pytest.raises(SystemExit, match=f"no job or step {name}: {advice}"):
         select(STEPS, [name])
 
 
@@ -161,6 +169,24 @@ def test_a_step_fails_if_none_of_its_files_has_a_nightly_test(project: Project) 
 
 
 @pytest.mark.parametrize(
+    ("text", "workers"),
+    [
+        ("pytest.importorskip('no_such_module')", "0"),
+        ("class TestBroken:\n    @pytest.mark.parametrize('unknown', [1])\n    def test_it(self): pass", "1"),
+    ],
+    ids=["skipped", "broken"],
+)
+def test_a_file_whose_tests_are_not_all_collected_stays_due(
+    project: Project, text: str, workers: str
+) -> None:
+    project.define(job='all = { tests = ["*"] }')
+    project.write("tests/some/test_a.py", TEST.format("a") + text)
+    project.write("tests/some/test_b.py", TEST.format("b"))
+    assert not project.run(JOBS=workers)[0]
+    assert "test_a" in project.due()
+
+
+@pytest.mark.parametrize(
     ("edited", "due"),
     [
         ("node/member.py", ["test_a", "test_b", "test_c", "sim"]),
@@ -174,6 +200,9 @@ def test_a_step_fails_if_none_of_its_files_has_a_nightly_test(project: Project) 
         ("docs/guide.md", ["test_c"]),
         ("tests/support/kvtest/unused.py", []),
         ("CHANGELOG.md", []),
+        ("README.md", ["test_b", "test_c"]),
+        ("node/README.md", ["test_b"]),
+        ("tests/system/compat/go/main.go", ["test_c"]),
     ],
 )
 def test_an_edit_makes_due_what_uses_the_file(project: Project, edited: str, due: list[str]) -> None:
@@ -184,9 +213,9 @@ def test_an_edit_makes_due_what_uses_the_file(project: Project, edited: str, due
     project.write("tests/tools/instruments.toml", "hunt.sim.run = '$PY -m kvtest.sim'")
     project.write("tests/support/kvtest/sim/world.py", "from kvtest import (\n  other,\n  ports,\n)")
     project.write("tests/one/test_a.py", "from kvtest.sim.world import World")
-    project.write("tests/one/test_b.py", "from .test_a import World")
-    project.write("tests/two/test_c.py", 'GUIDE = "docs/guide.md"')
-    project.write("tests/two/conftest.py", "import kvtest.buckets")
+    project.write("tests/one/test_b.py", "from .test_a import World\nPAGE = NODE / 'README.md'")
+    project.write("tests/two/test_c.py", 'PAGES = "docs/guide.md", "README.md"')
+    project.write("tests/two/conftest.py", "import kvtest.buckets, kvtest.compat")
     for step in read_steps(project.root):
         project.results().record(step, step.files or [""])
     assert project.due() == []
@@ -260,6 +289,30 @@ def test_nothing_is_recorded_for_files_that_were_edited_during_the_run(project: 
     assert project.due() == ["edits", "later"]
     (project.root / "member.py").unlink()
     assert project.due() == ["edits", "later"]
+
+
+def test_nor_for_an_edit_that_was_undone(project: Project) -> None:
+    project.write("member.py", "faulty")
+    project.define(job='edits = { run = "echo mended > member.py; echo faulty > member.py" }')
+    os.utime(project.root / "member.py", (0, 0))
+    assert not project.run()[0]
+    assert project.due() == ["edits"]
+
+
+def test_a_run_fails_if_an_edit_has_voided_one_of_its_earlier_steps(project: Project) -> None:
+    project.define(job='first = { run = "true" }\nedits = { run = "touch member.py", inputs = ["other"] }')
+    assert not project.run()[0]
+    assert project.due() == ["first"]
+
+
+def test_one_passed_step_neither_passes_its_job_nor_allows_a_tag(project: Project, capfd) -> None:
+    project.define(job='one = { run = "true" }\nother = { run = "true" }')
+    assert project.run("job/one")[0]
+    old = [f"--assume-old={sys.prefix}/.members", f"VENV={sys.prefix}"]
+    variables = {"PYTHONPATH": str(project.root / ".ci"), "KUBE_DIR": str(project.root / "build")}
+    command = ["make", "--file", ROOT / "Makefile", *old, "due", "tag", "NAME=job/one"]
+    assert subprocess.run(command, cwd=project.root, env=os.environ | variables).returncode
+    assert re.findall(r"nightly +job +(.*)", capfd.readouterr().out) == ["passed: one", "due: other"]
 
 
 def test_a_step_leaves_no_children(project: Project) -> None:

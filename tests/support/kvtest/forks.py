@@ -42,7 +42,7 @@ class ForkedProcess:
         program: kvnode or kvtools.
         output: The file for the standard output, if that is not ``log``.
         checkout: Another checkout to take the program from.
-        clock: The file of a `kvtest.bad_days.dates.Calendar`, and the seconds that the process is ahead.
+        clock: The file of a `Calendar` of the bad days, and the seconds that the process is ahead.
         environment: Replaces that of the test.
         turn: Which of several equal servers forks the process.
     """

@@ -31,9 +31,26 @@ def pytest_itemcollected(item: pytest.Function) -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     report = yield
+    _refuse_skip(report, item)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    _refuse_skip(report, collector)
+    return report
+
+
+def _refuse_skip(
+    report: pytest.TestReport | pytest.CollectReport, node: pytest.Item | pytest.Collector
+) -> None:
     if report.skipped and os.environ.get("KVTEST_NO_SKIPS"):
         reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else str(report.longrepr)
         if not any(expected in reason for expected in EXPECTED_SKIPS):
-            advice = "" if item.get_closest_marker("outside") else "; add @pytest.mark.outside"
+            advice = (
+                "" if node.get_closest_marker("outside") else "; skip only in a test that is marked outside"
+            )
             report.outcome, report.longrepr = "failed", f"unexpected skip: {reason}{advice}"
-    return report

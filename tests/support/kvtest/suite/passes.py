@@ -33,6 +33,11 @@ class PassedFiles:
         """Each worker reports all tests, even one that replaces a crashed worker."""
         self._left = self._left or Counter(name.partition("::")[0] for name in ids)
 
+    def pytest_collectreport(self, report: pytest.CollectReport) -> None:
+        """Workers go on with a file's other tests if one of its classes can't be collected."""
+        if report.failed:
+            self._failed.add(report.nodeid.partition("::")[0])
+
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         file = report.nodeid.partition("::")[0]
         if report.failed:
