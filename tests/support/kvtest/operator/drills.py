@@ -119,11 +119,13 @@ async def restore_in_place(world: Site) -> None:
     """Clients write, and pods are deleted. The restore may fail, but the status must tell which it was."""
     await back_up(world)
     await world.settle()
+    earlier, earlier_swaps = world.status().get("restore", {}).get("request"), world.swaps
     world.ask_for_restore()
 
     def outcome() -> str | None:
-        phase = world.status().get("restore", {}).get("phase")
-        return phase if phase in ("Restored", "Failed") else None
+        shown = world.status().get("restore", {})  # at first, it may tell of an automatic restore
+        is_over = shown.get("request") != earlier and shown.get("phase") in ("Restored", "Failed")
+        return shown["phase"] if is_over else None
 
     def disturb() -> str | None:
         world.commit()
@@ -132,7 +134,7 @@ async def restore_in_place(world: Site) -> None:
         return outcome()
 
     await until(world, "the restore ends", disturb, within_s=900)
-    if world.swaps != (outcome() == "Restored"):
+    if world.swaps - earlier_swaps != (outcome() == "Restored"):
         raise InvariantError(f"{outcome()} after {world.swaps} swaps: {world.describe()}")
 
 
