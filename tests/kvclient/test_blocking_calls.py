@@ -54,6 +54,60 @@ def test_after_a_cut_a_read_is_repeated_and_a_write_is_not(single, space, moment
         assert kv.get(space).version == (2 if moment == "after" else 1)
 
 
+def plus_one(old):
+    return str(int(old.text) + 1 if old else 1)
+
+
+def test_a_lone_update_needs_no_other_thread(single, space):
+    with Client(single.endpoints, timeout_s=DEADLINE_S) as kv:
+
+        def is_direct():
+            with mock.patch.object(kv._thread.loop, "call_soon_threadsafe", wraps=wake) as woken:
+                kv.update(space, plus_one)
+            return not woken.called
+
+        warm_up(kv)
+        wake = kv._thread.loop.call_soon_threadsafe
+        wait_until(is_direct, what="an update bypasses the client's thread")
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("request_number", [1, 2], ids=["read", "write"])
+def test_an_update_is_applied_once_after_a_cut(single, space, moment, request_number):
+    with (
+        FaultyRelay(single[0].port, -1, moment) as relay,
+        Client(relay.endpoint, timeout_s=DEADLINE_S) as kv,
+    ):
+        kv.update(space, plus_one)
+        warm_up(kv)
+        relay._number = next(relay._numbers) + request_number
+        assert kv.update(space, plus_one).text == kv.get(space).text == "2"
+        assert relay.was_reached
+
+
+def test_a_signal_handler_does_not_queue_behind_the_update_that_it_interrupts(single, space, request):
+    def handle(*_):
+        handled.set()
+        kv.update(space, plus_one, timeout_s=3600)
+
+    def interrupt():
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGURG)
+        handled.wait(DEADLINE_S)
+
+    handled = threading.Event()
+    signal.signal(signal.SIGURG, handle)
+    request.addfinalizer(lambda: signal.signal(signal.SIGURG, signal.SIG_DFL))
+    with (
+        FaultyRelay(single[0].port, -1, "before", interrupt) as relay,
+        Client(relay.endpoint, timeout_s=DEADLINE_S) as kv,
+    ):
+        kv.update(space, plus_one)
+        warm_up(kv)
+        relay._number = next(relay._numbers) + 2
+        kv.update(space, plus_one)
+        assert kv.get(space).text == "3"
+
+
 def test_a_read_does_not_wait_for_a_silent_connection(single, space):
     thawed = threading.Event()
     with fault_at_next_call(single, "before", thawed.wait, timeout_s=3600) as kv:

@@ -29,7 +29,7 @@ class Receipt(NamedTuple):
 
 
 class Receipts:
-    """The pool of receipts of one client in one event loop."""
+    """The pool of receipts of one client in one event loop.  Any thread may call its plain methods."""
 
     def __init__(self) -> None:
         self._grants = SingleFlight()
@@ -44,20 +44,34 @@ class Receipts:
 
     async def take(self, client: Client) -> Receipt:
         await self._grants.run(partial(self._grant_lease, client), self._needs_lease)
-        return self._free.pop() if self._free else Receipt(self._lease_id, os.urandom(8).hex())
+        return self._pop_free() or Receipt(self._lease_id, os.urandom(8).hex())
+
+    def take_free(self) -> Receipt | None:
+        """Like `take`, if that needs no request and no new receipt."""
+        return None if self._needs_lease() else self._pop_free()
+
+    def _pop_free(self) -> Receipt | None:
+        try:
+            return self._free.pop()
+        except IndexError:
+            return None
 
     def _needs_lease(self) -> bool:
         return not self._lease_id or monotonic() > self._lease_usable_until_s
 
     async def _grant_lease(self, client: Client) -> None:
-        self._lease_id = (await client.lease.grant(_TTL_S)).ID
-        self._lease_usable_until_s = monotonic() + _TTL_S / 2
+        lease_id = (await client.lease.grant(_TTL_S)).ID
+        # In this order, other threads neither take nor give back a receipt until all is replaced.
+        self._lease_id = 0
         self._free = []
         self.written.clear()
+        self._lease_usable_until_s = monotonic() + _TTL_S / 2
+        self._lease_id = lease_id
 
     def give_back(self, receipt: Receipt) -> None:
+        free = self._free  # The event loop may replace the lease and this list after the comparison.
         if receipt.lease_id == self._lease_id:
-            self._free.append(receipt)
+            free.append(receipt)
 
     def forget_lease(self, receipt: Receipt) -> None:
         if receipt.lease_id == self._lease_id:

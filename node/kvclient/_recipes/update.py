@@ -10,6 +10,7 @@ import asyncio
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from enum import Enum
 from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
@@ -18,10 +19,12 @@ from kvnode.backoff import Backoff
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode
 
+from kvclient import methods
 from kvclient._base.arguments import check_seconds, check_ttl, check_type
 from kvclient._base.mistakes import warn_of_denied_receipts
 from kvclient._base.real_time import monotonic
 from kvclient._base.receipt_keys import RECEIPTS
+from kvclient._recipes.hosts import Host
 from kvclient._recipes.receipts import Receipt, Receipts
 from kvclient._recipes.turns import Queues, Turn
 from kvclient._services.client import Client
@@ -35,7 +38,7 @@ from kvclient.errors import (
     without_frames,
 )
 from kvclient.keys import as_bytes, as_text, as_value
-from kvclient.records import Record
+from kvclient.records import Record, records_of
 from kvclient.txn import compare_mod, op_delete, op_get, op_put
 
 __all__ = ["DELETE", "UPDATE_TIMEOUT_S", "NewValue", "NewValues", "Records", "Update"]
@@ -62,6 +65,8 @@ _SLOW_FRACTION: Final = 0.01
 # slow cluster, as the test with Celery shows.
 _PAUSE_ROUND_TRIPS: Final = 64
 
+_READING_TXN: Final = replace(methods.TXN, is_read=True)
+
 
 class _Shared:
     """State that a client's updates share.  It is replaced after a restart, a fork, or a change of loop."""
@@ -69,7 +74,7 @@ class _Shared:
     def __init__(self, epoch: object) -> None:
         self.epoch = epoch
         self.receipts = Receipts()
-        self.queues: Queues = {}
+        self.queues = Queues()
 
 
 _shared: Final[WeakKeyDictionary[object, _Shared]] = WeakKeyDictionary()
@@ -81,6 +86,7 @@ class Update:
     def __init__(
         self,
         client: Client,
+        host: Host,
         keys: Iterable[str | bytes],
         timeout_s: float,
         receipts: str | None,
@@ -93,10 +99,12 @@ class Update:
         if ttl_s is not None:
             check_ttl(ttl_s)
         self._client = client
+        self._host = host
         self._timeout_s = timeout_s
         self._receipt_prefix = receipts
         self._ttl_s = ttl_s
         self._records: Records = dict.fromkeys(as_text(as_bytes(key)) for key in keys)
+        self._gets = [op_get(key) for key in self._records]
         self._uses_default_prefix = receipts == RECEIPTS
         self._revision = 0
         #: The records as the last transaction found them, if it failed.
@@ -108,14 +116,13 @@ class Update:
         self._receipt: Receipt | None = None
         #: The lease for the keys that this attempt creates.
         self._lease_id = 0
-        self._turn = Turn({}, ())
-        self._turn_timer: asyncio.TimerHandle | None = None
         self._deadline_s = monotonic() + timeout_s
         self._backoff = Backoff(0.005, 1)
 
     async def read(self) -> Records:
         if not self._attempts:
-            self._attach_shared()
+            shared = self._find_shared()
+            self._attach(await self._host.on_loop(self._new_shared()) if shared is None else shared)
         self._attempts += 1
         answer, self._conflict_response = self._conflict_response, None
         if not self._attempts_until_pause:
@@ -129,21 +136,20 @@ class Update:
                 # the read's revision.
                 await self._take_receipt()
                 sent_s = monotonic()
-                answer = await self._client.txn(success=[op_get(key) for key in self._records])
+                answer = await self._host.call(_READING_TXN, rpc_pb2.TxnRequest(success=self._gets))
                 self._round_trip_s = monotonic() - sent_s
         self._revision = answer.header.revision
         for key, part in zip(self._records, answer.responses, strict=True):
-            self._records[key] = next(map(Record.from_message, part.response_range.kvs), None)
+            self._records[key] = found[0] if (found := records_of(part.response_range.kvs)) else None
         self._read_at_s = monotonic()
-        self._turn_timer = asyncio.get_running_loop().call_later(_MAX_TURN_S, self._turn.leave)
+        self._turn.limit(_MAX_TURN_S)
         return self._records.copy()
 
     async def write(self, values: NewValues) -> Records | None:
         """Return the new records, or None if nothing was written and the update must begin again."""
         writes = self._checked_writes(values)
-        if writes and self._turn_timer:
-            self._turn_timer.cancel()
-            self._turn_timer = None
+        if writes:
+            self._turn.limit(None)
         try:
             revision = await self._commit_with_lease(writes) if writes else self._revision
         except LeaseNotFoundError:  # The lease was revoked, or lost in a restore from backup.
@@ -153,7 +159,7 @@ class Update:
             self._receipt = None
             return None
         if revision:
-            await self.close()
+            self.close()
             return self._records | {
                 key: self._new_record(key, value, revision) for key, value in writes.items()
             }
@@ -161,17 +167,18 @@ class Update:
             raise _contended(self._timeout_s)
         return None
 
-    async def close(self) -> None:
-        if self._turn_timer:
-            self._turn_timer.cancel()
-            # The timer is still set, so nothing was written.  Slow functions that only read can't conflict,
-            # so let the waiting updates run concurrently.
-            if monotonic() - self._read_at_s > _MAX_TURN_S * _SLOW_FRACTION:
-                self._turn.wake_all()
-        self._turn.leave()
-        if self._receipt:
-            self._receipt_pool.give_back(self._receipt)
+    def close(self) -> None:
+        if not self._attempts:
+            return
+        # The next update in the queue shall find the receipt.
+        if receipt := self._receipt:
             self._receipt = None
+            self._receipt_pool.give_back(receipt)
+        # If the limit is still set, nothing was written.  Slow functions that only read can't conflict, so
+        # let the waiting updates run concurrently.
+        if self._turn.is_limited and monotonic() - self._read_at_s > _MAX_TURN_S * _SLOW_FRACTION:
+            self._turn.wake_all()
+        self._turn.leave()
 
     async def _pause(self) -> None:
         """Back off after conflicts.  The slower the cluster answers, the longer the pause.
@@ -186,18 +193,26 @@ class Update:
         round_trip_s = min(self._round_trip_s, monotonic() - self._read_at_s)
         limit_s = min(self._backoff.take_s() + _PAUSE_ROUND_TRIPS * round_trip_s, self._timeout_s / 8)
         jitter = os.urandom(1)[0] / 255  # The module random would disturb the program's own sequence.
-        await asyncio.sleep(min(limit_s * jitter, self._deadline_s - monotonic()))
+        await self._host.on_loop(asyncio.sleep(min(limit_s * jitter, self._deadline_s - monotonic())))
 
-    def _attach_shared(self) -> None:
+    def _epoch(self) -> object:
+        return self._host.loop, self._client._connections.restarts
+
+    def _find_shared(self) -> _Shared | None:
         shared = _shared.get(self._client._connections)
-        epoch = asyncio.get_running_loop(), self._client._connections.restarts
-        if shared is None or shared.epoch != epoch:
-            shared = _shared[self._client._connections] = _Shared(epoch)
+        return shared if shared is not None and shared.epoch == self._epoch() else None
+
+    async def _new_shared(self) -> _Shared:
+        shared = _shared[self._client._connections] = self._find_shared() or _Shared(self._epoch())
+        return shared
+
+    def _attach(self, shared: _Shared) -> None:
         self._receipt_pool = shared.receipts
         if self._uses_default_prefix:
             receipt_prefix = self._client._connections.receipts or RECEIPTS
             self._receipt_prefix = None if receipt_prefix == self._receipt_pool.denied else receipt_prefix
-        self._turn = Turn(shared.queues, list(self._records))
+        queues = Queues() if self._host.interrupts_another else shared.queues
+        self._turn = Turn(queues, list(self._records), self._host)
 
     @contextmanager
     def _before_commit(self) -> Iterator[None]:
@@ -214,7 +229,8 @@ class Update:
     async def _take_receipt(self) -> None:
         if self._receipt_prefix is not None and self._receipt is None:
             try:
-                self._receipt = await self._receipt_pool.take(self._client)
+                pool = self._receipt_pool
+                self._receipt = pool.take_free() or await self._host.on_loop(pool.take(self._client))
             except KvClientError as error:
                 # After other errors, continue without a receipt: a full store grants no lease, but allows
                 # deletions.
@@ -239,7 +255,7 @@ class Update:
         if self._ttl_s is None or all(self._records[key] for key in writes):
             return await self._commit_with_receipt(writes)
         with self._before_commit():
-            self._lease_id = (await self._client.lease.grant(self._ttl_s)).ID
+            self._lease_id = (await self._host.on_loop(self._client.lease.grant(self._ttl_s))).ID
         is_unused = False
         try:
             revision = await self._commit_with_receipt(writes)
@@ -251,7 +267,7 @@ class Update:
         finally:
             if is_unused:
                 with suppress(KvClientError):  # Then it expires by itself.
-                    await self._client.lease.revoke(self._lease_id)
+                    await self._host.on_loop(self._client.lease.revoke(self._lease_id))
 
     async def _commit_with_receipt(self, writes: Writes) -> int:
         """Commit.  If a quota, a limit or a permission refuses the receipt, commit without it."""
@@ -275,7 +291,7 @@ class Update:
             if receipt_prefix is None or not has_own_receipts or without_frames(error).retry_s is not None:
                 raise
             with self._before_commit():
-                await self._receipt_pool.delete_all(self._client, receipt_prefix)
+                await self._host.on_loop(self._receipt_pool.delete_all(self._client, receipt_prefix))
             revision = await self._commit(writes, None)
         # The commit was permitted without the receipt, so the receipt was the reason for the denial.
         if was_denied and receipt_prefix and receipt_prefix != self._receipt_pool.denied:
@@ -298,9 +314,10 @@ class Update:
             is_receipt_unused = compare_mod(receipt_key, "<", self._revision + 1)
             compare.append(is_receipt_unused)
             success.append(op_put(receipt_key, nonce, lease_id=receipt.lease_id))
-            failure = [op_get(key) for key in self._records]
+            failure = self._gets
         try:
-            answer = await self._client.txn(compare, success, failure)
+            request = rpc_pb2.TxnRequest(compare=compare, success=success, failure=failure)
+            answer = await self._host.call(methods.TXN, request)
             if receipt and answer.succeeded:
                 self._receipt_pool.note_written(self._client, receipt, receipt_key)
             elif receipt:
@@ -310,7 +327,8 @@ class Update:
             txn_error = without_frames(error)
         # etcd may apply the write that fills its quota, and still return this error.
         if receipt and isinstance(txn_error, NoSpaceError):
-            if revision := _revision_of(nonce, await self._txn_with_retries([], [op_get(receipt_key)], [])):
+            look_up = self._txn_with_retries([], [op_get(receipt_key)], [])
+            if revision := _revision_of(nonce, await self._host.on_loop(look_up)):
                 return revision
             raise txn_error
         if not txn_error.is_maybe_applied:
@@ -321,7 +339,9 @@ class Update:
             # writing the receipt now cancels it.  If the receipt has been written already, its nonce shows
             # whether the transaction was applied.
             cancel = op_put(receipt_key, "cancelled", lease_id=receipt.lease_id, prev_kv=True)
-            answer = await self._txn_with_retries([is_receipt_unused], [cancel], [op_get(receipt_key)])
+            answer = await self._host.on_loop(
+                self._txn_with_retries([is_receipt_unused], [cancel], [op_get(receipt_key)])
+            )
             was_missing = answer.succeeded and not answer.responses[0].response_put.HasField("prev_kv")
             if was_missing and receipt_key in self._receipt_pool.written:
                 raise _unknown_outcome(txn_error, ", and somebody has deleted its receipt")
@@ -329,7 +349,7 @@ class Update:
         # Without a receipt, send the transaction again.  A key's mod revision never repeats, so only one copy
         # can succeed.  That doesn't hold for a missing key, which can be created and deleted again.
         if any(self._records[key] for key in writes):
-            answer = await self._txn_with_retries(compare, success, [])
+            answer = await self._host.on_loop(self._txn_with_retries(compare, success, []))
             if answer.succeeded:
                 return answer.header.revision
         raise _unknown_outcome(

@@ -8,6 +8,7 @@ from typing import TypeVar, overload
 from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, refusing
 from kvclient._base.receipt_keys import RECEIPTS
 from kvclient._recipes.election import Election
+from kvclient._recipes.hosts import Host
 from kvclient._recipes.lock import Mutex
 from kvclient._recipes.mirror import Mirror
 from kvclient._recipes.registration import REGISTRATION_TTL_S, Registration
@@ -168,14 +169,15 @@ class Client(client.Client):
     ) -> Records:
         """Like `kvclient.sync.Client.update_many`."""
         check_callback("function", function)
-        update = Update(self, keys, timeout_s, receipts, ttl_s)
+        update = Update(self, Host(self._connections), keys, timeout_s, receipts, ttl_s)
         records = None
         try:
             while records is None:
                 values = function(await update.read())
                 records = await update.write(await values if isinstance(values, Awaitable) else values)
-        finally:
-            await update.close()
+        except BaseException:
+            update.close()
+            raise
         return records
 
     def view(
