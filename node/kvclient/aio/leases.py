@@ -147,7 +147,7 @@ class Lock(_AsyncLeased, BaseLock):
             raise LockLostError("the lock was lost before it was released")
 
     async def _acquire(self, timeout_s: float | None) -> None:
-        holder = await self._begin()
+        holder = self._new_holder()
         try:
             await self._lock(holder, timeout_s)
         except BaseException:
