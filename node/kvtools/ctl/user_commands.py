@@ -1,6 +1,7 @@
 """Runs a user's command, and makes sure that it ends with kvctl."""
 
 import asyncio
+import os
 import signal
 import subprocess
 import threading
@@ -17,12 +18,17 @@ __all__ = ["commands_end_first", "running"]
 # Reads the command's process ID, and then a line that says that it has ended.  If the input ends before that
 # line, kvctl has died.  It is a shell, because the plugin may be a standalone binary without Python.
 # A script would not pass the signal on to its current step, so on Linux its processes get it too.
+# If kvctl dies before it has written the ID, they are found by $1, a value in their environment.
 _WATCHDOG: Final = """
 tree() {
     echo "$1"
     for child in $(grep -ls "^PPid:[[:space:]]*$1$" /proc/[0-9]*/status | cut -d/ -f3); do tree "$child"; done
 }
-read pid && { read _ || kill $(tree "$pid"); }
+if read pid; then
+    read _ || kill $(tree "$pid")
+else
+    kill $(grep -lsF "$1" /proc/[0-9]*/environ | cut -d/ -f3)
+fi
 """
 
 _commands: Final[set[object]] = set()
@@ -35,9 +41,10 @@ async def running(program: Sequence[str], variables: Mapping[str, str]) -> Async
     Raises:
         CommandFailedError: The command could not be started.
     """
-    with _watchdog() as watchdog:
+    mark = os.urandom(16).hex()
+    with _watchdog(mark) as watchdog:
         # In a task of its own, because asyncio sends SIGKILL if a start is cancelled.
-        start = asyncio.create_task(_start(program, variables, watchdog))
+        start = asyncio.create_task(_start(program, {**variables, "_KVCTL_COMMAND": mark}, watchdog))
         try:
             await asyncio.wait([start])
             yield start.result()
@@ -88,12 +95,12 @@ async def _start(
 
 
 @contextmanager
-def _watchdog() -> Iterator["subprocess.Popen[bytes] | None"]:
+def _watchdog(mark: str) -> Iterator["subprocess.Popen[bytes] | None"]:
     """Yield None on a system without a shell."""
     watchdog = None
     with suppress(OSError):
         watchdog = subprocess.Popen(
-            ["/bin/sh", "-c", _WATCHDOG],
+            ["/bin/sh", "-c", _WATCHDOG, "sh", mark],
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
