@@ -14,7 +14,6 @@ from kvclient._base.arguments import check_seconds, whole_seconds
 from kvclient._recipes.election import Election
 from kvclient._recipes.lock import Mutex
 from kvclient._recipes.session import Session
-from kvclient._recipes.spare_sessions import SpareSessions
 from kvclient._recipes.state import State
 from kvclient._recipes.tenure import OnLost
 from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
@@ -46,31 +45,16 @@ class Holder:
         return self.is_inherited or self.session.is_lost or bool(self.tenure and self.tenure.is_lost)
 
     async def end(self) -> bool:
-        """Delete the keys that depend on the lease, and give it up.  Return whether nothing was lost."""
+        """Revoke the lease, which deletes the keys that depend on it.  Return whether nothing was lost."""
         return await self.session.client._connections.releases.run(self._end())
 
     async def _end(self) -> bool:
-        is_passed_on = False
         try:
-            is_passed_on = await self._pass_on_session()
-            if self.tenure and not is_passed_on:
+            if self.tenure:
                 await self.tenure._finish()
         finally:
-            if not is_passed_on:
-                self.was_lost = not await self.session.close() or self.is_lost
+            self.was_lost = not await self.session.close() or self.is_lost
         return not self.was_lost
-
-    async def _pass_on_session(self) -> bool:
-        if not isinstance(self.tenure, Mutex):
-            return False
-        session, spares = self.session, SpareSessions.of(self.session.client)
-        has_left = spares.note_release() and session._is_fresh and await self.tenure._leave_no_trace()
-        # The request may have been slow, or another thread may have ended this holder too.
-        if not (has_left and session._is_fresh):
-            return False
-        self.session = Session(session.client)  # This holder must not touch the next one's lease.
-        spares.keep(session)
-        return True
 
 
 class Leased(ABC):
@@ -237,19 +221,6 @@ class BaseLock(Leased):
         return self._timeout_s if timeout is None else None if timeout == -1 else timeout
 
     async def _lock(self, holder: Holder, timeout_s: float | None) -> None:
-        """Give the holder a running session and the lock.  After any error, end the holder."""
-        if spare := SpareSessions.of(self._client).take(self._ttl_s):
-            unused, holder.session = holder.session, spare
-            try:
-                await self._lock_in_session(holder, timeout_s)
-                return
-            except LeaseNotFoundError:  # Somebody has revoked it.
-                holder.session = unused
-                await spare.orphan()
-        await holder.session.start()
-        await self._lock_in_session(holder, timeout_s)
-
-    async def _lock_in_session(self, holder: Holder, timeout_s: float | None) -> None:
         # The mutex reports a lost lease, so the session need not log it.
         holder.session._loss_reporters += 1
         holder.tenure = Mutex(holder.session, self._name, on_lost=self._on_lost)

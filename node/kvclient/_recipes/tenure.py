@@ -229,18 +229,6 @@ class Tenure:
             self._start_sweep()
             raise
 
-    async def _leave_no_trace(self) -> bool:
-        """Return whether the held key is deleted, and no request can bring it back.  Else call `_finish`."""
-        place = self._held_place
-        if place is None or self.is_lost or self._name in self._session._sweeps:
-            return False
-        try:
-            return await self._leave(place)
-        except KvClientError as error:
-            if error.is_maybe_applied:  # A missing key would no longer show a loss.
-                self._held_place = None
-            return False
-
     async def _finish(self) -> None:
         """Check the key for the last time, before the end of the session deletes it."""
         self._stop_monitoring()

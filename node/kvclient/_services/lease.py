@@ -151,7 +151,6 @@ class LeaseKeeper:
         self._calls = calls
         self._task: asyncio.Task[None] | None = None
         self._expires_s = inf
-        self._fresh_until_s = -inf
         #: How many callers report a loss themselves.  The keeper logs it only if there is none.
         self._loss_reporters = 0
 
@@ -188,14 +187,7 @@ class LeaseKeeper:
 
     def _start_renewing(self, expires_s: float, ttl_s: int = 0, *, is_new: bool = False) -> None:
         self._expires_s = expires_s
-        delay_s = min(_FIRST_RENEWAL_S, ttl_s / 10) * is_new
-        self._fresh_until_s = expires_s - ttl_s + delay_s if is_new else -inf
-        self._task = in_background(self._renew_forever(ttl_s, delay_s))
-
-    @property
-    def _is_fresh(self) -> bool:
-        """Whether the lease is kept, and so new that it needs no renewal yet."""
-        return self._task is not None and not self._task.done() and time.monotonic() < self._fresh_until_s
+        self._task = in_background(self._renew_forever(ttl_s, min(_FIRST_RENEWAL_S, ttl_s / 10) * is_new))
 
     async def _renew_forever(self, ttl_s: int, delay_s: float) -> None:
         stream = _RenewalStream(self._calls._connections, self.lease_id)

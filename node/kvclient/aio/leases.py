@@ -147,7 +147,7 @@ class Lock(_AsyncLeased, BaseLock):
             raise LockLostError("the lock was lost before it was released")
 
     async def _acquire(self, timeout_s: float | None) -> None:
-        holder = self._new_holder()
+        holder = await self._begin()
         try:
             await self._lock(holder, timeout_s)
         except BaseException:

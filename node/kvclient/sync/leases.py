@@ -187,9 +187,8 @@ class Lock(_InThread, BaseLock):
                 raise LockLostError("the lock was lost before it was released")
 
     def _acquire(self, timeout_s: float | None) -> None:
-        holder = self._new_holder()
+        holder = self._begin()
         try:
-            self._runner.hold(holder)
             self._runner.run(self._lock(holder, timeout_s))
         except BaseException:
             self._end(holder)
