@@ -4,6 +4,7 @@ import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from itertools import count
 from unittest import mock
 
 import pytest
@@ -59,11 +60,12 @@ def plus_one(old):
 
 
 def test_a_lone_update_needs_no_other_thread(single, space):
-    with Client(single.endpoints, timeout_s=DEADLINE_S) as kv:
+    # In a worker, because pytest's timeout is a signal handler.
+    with Client(single.endpoints, timeout_s=DEADLINE_S) as kv, ThreadPoolExecutor() as pool:
 
         def is_direct():
             with mock.patch.object(kv._thread.loop, "call_soon_threadsafe", wraps=wake) as woken:
-                kv.update(space, plus_one)
+                pool.submit(kv.update, space, plus_one).result()
             return not woken.called
 
         warm_up(kv)
@@ -77,18 +79,22 @@ def test_an_update_is_applied_once_after_a_cut(single, space, moment, request_nu
     with (
         FaultyRelay(single[0].port, -1, moment) as relay,
         Client(relay.endpoint, timeout_s=DEADLINE_S) as kv,
+        ThreadPoolExecutor() as pool,
     ):
         kv.update(space, plus_one)
         warm_up(kv)
         relay._number = next(relay._numbers) + request_number
-        assert kv.update(space, plus_one).text == kv.get(space).text == "2"
+        assert pool.submit(kv.update, space, plus_one).result().text == kv.get(space).text == "2"
         assert relay.was_reached
 
 
-def test_a_signal_handler_does_not_queue_behind_the_update_that_it_interrupts(single, space, request):
+@contextmanager
+def signal_at_next_update(single, key, moment, handler):
+    """Yield a client whose next update is interrupted by ``handler(client)`` while it writes."""
+
     def handle(*_):
         handled.set()
-        kv.update(space, plus_one, timeout_s=3600)
+        handler(kv)
 
     def interrupt():
         signal.pthread_kill(threading.main_thread().ident, signal.SIGURG)
@@ -96,16 +102,61 @@ def test_a_signal_handler_does_not_queue_behind_the_update_that_it_interrupts(si
 
     handled = threading.Event()
     signal.signal(signal.SIGURG, handle)
-    request.addfinalizer(lambda: signal.signal(signal.SIGURG, signal.SIG_DFL))
+    try:
+        with (
+            FaultyRelay(single[0].port, -1, moment, interrupt) as relay,
+            Client(relay.endpoint, timeout_s=DEADLINE_S) as kv,
+        ):
+            kv.update(key, plus_one)
+            warm_up(kv)
+            relay._number = next(relay._numbers) + 2
+            yield kv
+            assert handled.is_set()
+    finally:
+        signal.signal(signal.SIGURG, signal.SIG_DFL)
+
+
+@pytest.mark.parametrize("has_conflict", [False, True], ids=["written", "conflict"])
+def test_a_signal_handler_can_wait_for_an_update_of_the_same_key(single, space, has_conflict):
+    def wait_for_worker(kv):
+        with ThreadPoolExecutor() as pool:
+            waits.append(pool.submit(kv.update, space, plus_one, timeout_s=2 * DEADLINE_S))
+            waits[0].result(DEADLINE_S)
+
+    def change(old):
+        if has_conflict and not waits:
+            other.put(space, old.value)
+        return plus_one(old)
+
+    waits = []
     with (
-        FaultyRelay(single[0].port, -1, "before", interrupt) as relay,
-        Client(relay.endpoint, timeout_s=DEADLINE_S) as kv,
+        Client(single.endpoints) as other,
+        signal_at_next_update(single, space, "before", wait_for_worker) as kv,
     ):
-        kv.update(space, plus_one)
-        warm_up(kv)
-        relay._number = next(relay._numbers) + 2
-        kv.update(space, plus_one)
+        kv.update(space, change)
         assert kv.get(space).text == "3"
+
+
+def test_the_error_of_a_signal_handler_does_not_repeat_an_update(single, space):
+    def fail(kv):
+        kv.put(space, "", lease_id=1)
+
+    with signal_at_next_update(single, space, "after", fail) as kv:
+        with pytest.raises(LeaseNotFoundError):
+            kv.update(space, plus_one)
+        assert kv.get(space).text == "2"
+
+
+def test_a_finalizer_does_not_queue_behind_the_update_that_it_interrupts(single, space):
+    def call(method, request):
+        if request.compare and next(writes) == 0:  # The garbage collector may run at any point.
+            kv.update(space, plus_one, timeout_s=3600)
+        return send(method, request)
+
+    with Client(single.endpoints, timeout_s=DEADLINE_S) as kv, ThreadPoolExecutor() as pool:
+        send, writes = kv._thread.call, count()
+        with mock.patch.object(kv._thread, "call", call):
+            assert pool.submit(kv.update, space, plus_one).result().text == "2"
 
 
 def test_a_read_does_not_wait_for_a_silent_connection(single, space):

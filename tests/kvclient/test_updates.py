@@ -23,8 +23,11 @@ def plus_one(old):
     return str(int(old.text) + 1 if old else 1)
 
 
-@pytest.fixture
-def kv(single):
+@pytest.fixture(params=["in the caller's thread", "on the loop"])
+def kv(single, request, monkeypatch):
+    """Run both ways.  Otherwise the signal handler of pytest's timeout would always choose the loop."""
+    if request.param != "on the loop":
+        monkeypatch.setattr("kvclient.sync._host._SIGNALS", ())
     with sync.Client(single.endpoints) as client:
         yield client
 

@@ -19,7 +19,7 @@ T = TypeVar("T")
 class Host:
     """The host of recipes that run on the client's event loop."""
 
-    #: Whether this recipe holds up another one, because it runs in a signal handler.
+    #: Whether this recipe holds up another one, because it runs in a ``__del__`` that interrupts it.
     interrupts_another = False
 
     def __init__(self, connections: Connections) -> None:

@@ -4,7 +4,7 @@ This is only an optimization.  An update that runs out of turn is still atomic.
 
 Only the event loop changes the queues.  A client's only update needs none, and so no change of thread: it
 notes its turn in ``alone``.  The next update moves that turn into the queues before it joins them.  Whoever
-pops a turn from ``alone`` decides its fate, so no lock is needed, which a signal handler could run into.
+pops a turn from ``alone`` decides its fate, so no lock is needed, which a ``__del__`` could run into.
 """
 
 import asyncio
@@ -46,7 +46,6 @@ class Turn:
 
     async def wait(self, timeout_s: float) -> None:
         """Return when this turn is the first for all its keys, or after the timeout."""
-        self._limit_s = None
         if not self._queues:
             self._alone[self] = True
             # `_wait` fills the queues and then empties ``alone``, so this reads them in the other order.

@@ -124,6 +124,7 @@ class Update:
             shared = self._find_shared()
             self._attach(await self._host.on_loop(self._new_shared()) if shared is None else shared)
         self._attempts += 1
+        self._turn.limit(None)
         answer, self._conflict_response = self._conflict_response, None
         if not self._attempts_until_pause:
             await self._pause()
@@ -157,6 +158,7 @@ class Update:
                 raise
             self._receipt_pool.forget_lease(self._receipt)
             self._receipt = None
+            self._turn.limit(_MAX_TURN_S)
             return None
         if revision:
             self.close()
@@ -165,6 +167,7 @@ class Update:
             }
         if monotonic() >= self._deadline_s:
             raise _contended(self._timeout_s)
+        self._turn.limit(_MAX_TURN_S)  # A signal handler may run before the next step.
         return None
 
     def close(self) -> None:
