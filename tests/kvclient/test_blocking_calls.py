@@ -3,7 +3,7 @@
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count
 from unittest import mock
 
@@ -157,6 +157,30 @@ def test_a_finalizer_does_not_queue_behind_the_update_that_it_interrupts(single,
         send, writes = kv._thread.call, count()
         with mock.patch.object(kv._thread, "call", call):
             assert pool.submit(kv.update, space, plus_one).result().text == "2"
+
+
+@pytest.mark.parametrize("is_raised", [True, False], ids=["ctrl-c", "handler waits"])
+def test_an_interruption_within_a_lock_of_grpc_does_not_stop_other_threads(single, is_raised):
+    def read_in_worker():
+        worker = threading.Thread(target=kv.get, args=["k"], daemon=True)
+        worker.start()
+        worker.join(DEADLINE_S)
+        assert not worker.is_alive()
+
+    def leave(condition, *error):
+        if threading.get_ident() == threading.main_thread().ident and next(exits) == 0:
+            if is_raised:
+                raise KeyboardInterrupt
+            read_in_worker()
+        return release(condition, *error)
+
+    release, exits = threading.Condition.__exit__, count()
+    with Client(single.endpoints, timeout_s=DEADLINE_S) as kv:
+        warm_up(kv)
+        with mock.patch.object(threading.Condition, "__exit__", leave), suppress(KeyboardInterrupt):
+            kv.get("k")
+        assert next(exits)
+        read_in_worker()
 
 
 def test_a_read_does_not_wait_for_a_silent_connection(single, space):

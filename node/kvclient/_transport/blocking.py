@@ -5,13 +5,15 @@ logs in and retries calls.  At least once a second a call goes through it, and o
 enables the fast path for the next second.  The second connection is used only if it reaches a member of the
 same cluster that answers a linearizable read.
 
-No lock is used, because a signal handler may interrupt a call and make its own.
+No lock is used, because a signal handler may interrupt a call and make its own.  But grpc has a lock for
+each channel, which an interrupted call may hold, and after Ctrl-C for ever.  So the main thread, where
+signals arrive, uses the channel only alone, and closes it after an interruption.
 """
 
 import time
 from contextlib import suppress
 from math import inf
-from threading import get_ident
+from threading import get_ident, main_thread
 from typing import Any, Final
 
 import grpc
@@ -24,7 +26,7 @@ from kvclient._transport.connection import LARGE_REQUEST_BYTES, Connections
 from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc
 from kvclient._transport.identity import cluster_id_of, may_be_same
 from kvclient._transport.namespace import absolute, relative
-from kvclient.errors import ClientClosedError
+from kvclient.errors import ClientClosedError, KvClientError
 from kvclient.methods import MEMBER_LIST, Method, Req, Resp
 from kvclient.tokens import token_metadata
 
@@ -126,12 +128,14 @@ class BlockingCalls:
         caller = get_ident()
         try:
             self._callers.append(caller)
-            token = self._connections.tokens.known
-            if self._is_paused or token is None or (channel := self._ready_channel(now_s, token)) is None:
+            if len(self._callers) > 1 and main_thread().ident in self._callers:
                 return None
-            return self._send(channel, method, request, token)
+            outcome = self._try_call(method, request, now_s)
         finally:
             self._callers.remove(caller)
+        if isinstance(outcome, KvClientError):
+            raise outcome
+        return outcome
 
     def remaining_s(self, begun_s: float) -> float:
         """Return the timeout for the fallback to `Connections`.  Time lost on a slow read isn't deducted."""
@@ -157,6 +161,18 @@ class BlockingCalls:
         if channel is not None:
             channel.close()
 
+    def _try_call(self, method: Method[Req, Resp], request: Req, now_s: float) -> Resp | KvClientError | None:
+        """Return the call's own error, because a signal handler may raise one of the same type."""
+        try:
+            token = self._connections.tokens.known
+            if self._is_paused or token is None or (channel := self._ready_channel(now_s, token)) is None:
+                return None
+            return self._send(channel, method, request, token)
+        except BaseException:
+            if get_ident() == main_thread().ident:
+                self._disconnect()
+            raise
+
     def _ready_channel(self, now_s: float, token: str) -> _Channel | None:
         connection, channel = self._connections.current, self._channel
         if not connection.is_ready:
@@ -179,7 +195,9 @@ class BlockingCalls:
                     self._disconnect()
         return None
 
-    def _send(self, channel: _Channel, method: Method[Req, Resp], request: Req, token: str) -> Resp | None:
+    def _send(
+        self, channel: _Channel, method: Method[Req, Resp], request: Req, token: str
+    ) -> Resp | KvClientError | None:
         connections, is_read = self._connections, method.is_read
         timeout_s = self._quick_s if is_read else connections.timeout_s
         endpoint = channel.connection.endpoint.text
@@ -212,4 +230,4 @@ class BlockingCalls:
                 connections.avoid(endpoint)
         if is_slow_read or connections.would_repeat(error, token, is_read=is_read):
             return None
-        raise error
+        return error
