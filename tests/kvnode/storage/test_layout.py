@@ -75,9 +75,17 @@ def test_a_copy_has_the_data_and_loses_its_links(tmp_path, script):
     assert (read(tmp_path / "b"), links(tmp_path / "b")) == (b"kept", [])
 
 
-def test_a_folder_for_log_files_does_not_hide_the_log(tmp_path):
-    sh("rm log; mkdir log; touch log/etcd.log", make(tmp_path))
+@pytest.mark.parametrize("content", ["touch log/etcd.log", ":"])
+def test_a_folder_for_log_files_stays_and_does_not_hide_the_log(tmp_path, content):
+    sh(f"rm log; mkdir log; {content}", make(tmp_path))
     assert read(tmp_path) == b"kept"
+    assert (tmp_path / "log").is_dir()
+
+
+def test_the_link_to_the_log_stays_if_it_leads_to_a_log_file(tmp_path):
+    sh("touch log/etcd.log", make(tmp_path))
+    assert read(tmp_path) == b"kept"
+    assert (tmp_path / "log/etcd.log").exists()
 
 
 @pytest.mark.parametrize(

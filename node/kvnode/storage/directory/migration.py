@@ -48,7 +48,12 @@ def move_into_home(paths: DataPaths) -> DataPaths:
     """Leave no entry at the top of a nested directory.  Return the new paths.  No database may be open."""
     for top in entries_in(paths.root) if paths.is_nested else ():
         with suppress(OSError):  # It is a mount point, or the disk is full.
-            if top.name not in paths.at_top:
+            if top.name == LOG and top.is_dir() and not has_data(top):
+                # The user has made it: for the files of `--log-outputs`, or to put the log on another disk.
+                if not (top.is_symlink() or top.is_mount()):
+                    (paths.home / LOG).mkdir(exist_ok=True)
+                    sync_directory(paths.home)
+            elif top.name not in paths.at_top:
                 _remove_link_substitute(top, paths.root)
             elif not top.is_symlink():
                 if (inner := paths.home / top.name).is_dir():
@@ -62,7 +67,9 @@ def move_into_home(paths: DataPaths) -> DataPaths:
     with suppress(OSError):
         markers = [paths.root / "new-cluster", paths.home / "new-cluster"]
         for leftover in (*filter(is_own_link, paths.root.iterdir()), *markers):
-            leftover.unlink(missing_ok=True)
+            # `--log-outputs` may name a file through the link.
+            if leftover.name != LOG or not any(leftover.glob("*.log")):
+                leftover.unlink(missing_ok=True)
     return DataPaths.of(paths.root)
 
 
@@ -98,11 +105,7 @@ def mismatch_of(log: LogStore, state: ReadView, cluster_id: int, other_log: Sequ
 
 def _remove_link_substitute(top: Path, root: Path) -> None:
     """Remove or set aside whatever an archiving tool has put in the place of a link."""
-    if top.name == LOG and top.is_dir() and not has_data(top):
-        # Users may keep the files of `--log-outputs` in a folder named "log".  ``rmdir`` fails unless the
-        # folder is empty, so those files stay.
-        top.rmdir()
-    elif top.is_symlink() or is_link_text(top):
+    if top.is_symlink() or is_link_text(top):
         top.unlink()
     else:
         _set_aside(top, root)
