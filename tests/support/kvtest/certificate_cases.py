@@ -38,6 +38,7 @@ _BAG = b"Bag Attributes\n    localKeyID: 01 00 00 00 \n    friendlyName: m\xfcll
 _LENIENT = "kvnode also reads this form of a file; what it says is clear"
 _WEAK = "kvnode refuses keys and signatures that can be broken"
 NOT_IN_GRPC = "kvctl leaves the handshake to gRPC's core, which refuses this certificate"
+LAX_IN_GRPC = "kvctl leaves the handshake to gRPC's core, which accepts this certificate"
 _OPENSSL = "OpenSSL accepts this from a trusted CA, and released members did"
 
 
@@ -314,7 +315,7 @@ def _names() -> Iterator[Case]:
     yield Case("only a host name, reached by address", partial(_leaf, names=hosts("localhost")), AS_CALLER)
     yield Case("address only as common name", partial(_leaf, subject="127.0.0.1", names=None), AS_CALLER)
     only_common_name = _with(partial(_leaf, subject="localhost", names=None), host="localhost")
-    yield Case("host only as common name", only_common_name, AS_CALLER)
+    yield Case("host only as common name", only_common_name, AS_CALLER, known=LAX_IN_GRPC)
     for place, subject, names in ("name", "member", hosts("*..", "127.0.0.1")), ("common name", "*..", None):
         make = _with(partial(_leaf, subject=subject, names=names), host="localhost")
         yield Case(f"{place} *.., reached as localhost", make, AS_CALLER)

@@ -11,7 +11,7 @@ import grpc
 from kvnode.pb import rpc_pb2
 from kvnode.transport.frames import FRAME_HEAD_BYTES, FrameType, frame
 from kvnode.transport.handshake import Hello, Purpose
-from kvtest.certificate_cases import CASES, HERE, NOT_IN_GRPC, Case, Files, files
+from kvtest.certificate_cases import CASES, HERE, LAX_IN_GRPC, NOT_IN_GRPC, Case, Files, files
 from kvtest.pki import authority, common_names, issue
 from kvtest.ports import free_port
 from kvtest.processes import MemberFiles, MemberProcess
@@ -55,7 +55,7 @@ def _ours(case: Case) -> object:
         "client": caller,
         "peer": caller,
         "dial": server,
-        "ctl": caller and server and case.known != NOT_IN_GRPC,
+        "ctl": (caller and server and case.known != NOT_IN_GRPC) or case.known == LAX_IN_GRPC,
     }
 
 
@@ -96,8 +96,10 @@ def _run_case(case: Case, side: Side) -> object:
     timeout = "30s" if outcome["client"] and (outcome["dial"] or given.allowed_cn) else "1s"
     endpoint = member.client_url.replace("127.0.0.1", given.host)
     options = [f"--endpoints={endpoint}", f"--dial-timeout={timeout}", f"--command-timeout={timeout}"]
-    done = side.ctl(*options, "--cacert=ca", "--cert=crt", "--key=key", "get", "k")
-    return outcome | {"ctl": done.returncode == 0}
+    options += ["--cacert=ca", "--cert=crt", "--key=key"]
+    # kvctl's `get` has its own transport. Both must accept a good certificate, and neither a bad one.
+    served = (side.ctl(*options, *words).returncode == 0 for words in (["get", "k"], ["member", "list"]))
+    return outcome | {"ctl": all(served) if all(case.accepts or [False]) else any(served)}
 
 
 def _context(protocol: int, pem: Path) -> ssl.SSLContext:
