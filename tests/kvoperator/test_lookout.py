@@ -23,7 +23,6 @@ async def test_at_rest_a_member_gets_one_request_every_three_seconds(monkeypatch
 
     monkeypatch.setattr(ailments, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": skip}))
     monkeypatch.setattr(ailments, "_LATE_S", 60)
-    monkeypatch.setattr("kvoperator.clients.member._READ_TIMEOUT_S", 60)  # for a busy machine
     async with RawTestServer(serve_for_a_minute) as server:
         await MemberClient().until_one_fails([str(server.make_url(f"/{name}")) for name in "abc"])
     assert requests == dict.fromkeys("abc", 20)

@@ -46,8 +46,10 @@ async def answer(site, user=ROOT):
     return report
 
 
-async def test_a_login_that_outlasts_its_pass_serves_all_later_ones(site):
-    report = await one_pass(site)
+async def test_a_login_that_outlasts_its_pass_serves_all_later_ones(site, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("kvoperator.clients.member._READ_TIMEOUT_S", 2)
+        report = await one_pass(site)
     assert (report.membership, report.problem) == (None, "")
     site.is_idle.set()
     for _ in range(5):

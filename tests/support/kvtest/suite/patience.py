@@ -5,6 +5,7 @@ do the fixtures that tests share, unless they pass `kvtest.processes.PATIENT_FLA
 ``nightly``, which try the product as we ship it.
 """
 
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -32,3 +33,6 @@ def _lengthen_timeouts(patch: pytest.MonkeyPatch) -> None:
     for client in (aio.Client, sync.Client):
         for name in ("timeout_s", "dial_timeout_s"):
             patch.setitem(client.__init__.__kwdefaults__, name, DEADLINE_S)
+    if operators_client := sys.modules.get("kvoperator.clients.member"):  # Only some tests import it.
+        for name in ("_READ_TIMEOUT_S", "_DIAL_TIMEOUT_S", "_WRITE_TIMEOUT_S"):
+            patch.setattr(operators_client, name, DEADLINE_S)
