@@ -20,8 +20,17 @@ HOME, TEAM = "e2e-languages", "e2e-billing"
 MOUNT = "/etc/kvcluster/client"
 LOCK_TTL_S = 60
 PYTHON = """
+import time
+from kvclient import ConnectionFailedError
 from kvclient.sync import Client
 kv = Client.from_env(prefix=True, timeout_s=30)
+while True:  # The firewall refuses a new pod until it knows it.
+    try:
+        kv.get("settings/step")
+        break
+    except ConnectionFailedError as error:
+        print(error)
+        time.sleep(1)
 with kv.watch_prefix("settings/") as watch, kv.lock("locks/py"):
     print("locked")
     for change in watch:
@@ -84,7 +93,11 @@ def test_no_language_loses_its_watch_or_lock(cluster, team, environment, tmp_pat
 
     def wait_for(line):
         for pod in pods:
-            eventually(f"{pod} prints {line}", lambda pod=pod: line in team.kubectl("logs", pod), 180)
+            try:
+                eventually(f"{pod} prints {line}", lambda pod=pod: line in team.kubectl("logs", pod), 180)
+            except AssertionError as error:
+                error.add_note(team.kubectl("logs", pod))
+                raise
 
     def locks():
         return re.findall(
