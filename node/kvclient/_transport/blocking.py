@@ -128,7 +128,10 @@ class BlockingCalls:
         caller = get_ident()
         try:
             self._callers.append(caller)
-            if len(self._callers) > 1 and main_thread().ident in self._callers:
+            # A signal handler's call must stay in its thread: the interrupted call may hold a lock of grpc
+            # that the event loop needs too.
+            is_shared = len(self._callers) > 1 and self._callers.count(caller) == 1
+            if is_shared and main_thread().ident in self._callers:
                 return None
             outcome = self._try_call(method, request, now_s)
         finally:
