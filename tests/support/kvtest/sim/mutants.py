@@ -530,8 +530,8 @@ MUTANTS = (
         "snapshot-without-leases",
         "leaves leases out of the snapshots that it sends",
         "kvnode.storage.snapshots:SnapshotWriter._frames",
-        "needed = 8 + len(key) + len(value)",
-        'needed = 8 + len(key) + len(value)\n        if key[:1] == b"l":\n            continue',
+        "iter(records)",
+        '(record for record in records if record[0][:1] != b"l")',
         "lagging-members",
     ),
     Mutant(
