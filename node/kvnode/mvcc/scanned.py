@@ -5,7 +5,7 @@ times as long as passing it in a scan.  So a list that covers much of the store 
 it will need, and collects them in one pass.  This changes no answer: a record that the scan has left out is
 looked up as usual.
 
-Sorting so many objects back and forth would take longer than the scan, because nearly every access would miss
+Sorting the records by revision and back again would take longer than the scan: nearly every access would miss
 the CPU's caches.  So the records are only divided into *parts* by revision.  A part is small enough for the
 caches, and keeps its records in the list's order, joined into one string.
 """
