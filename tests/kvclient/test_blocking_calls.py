@@ -97,9 +97,6 @@ def signal_at_next_update(single, key, moment, handler):
         handler(kv)
 
     def interrupt():
-        # Wait until the main thread has handed the write over. Until then, no other thread can start a call.
-        with kv._thread._thread._starting:
-            pass
         signal.pthread_kill(threading.main_thread().ident, signal.SIGURG)
         handled.wait(DEADLINE_S)
 

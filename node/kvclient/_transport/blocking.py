@@ -24,6 +24,7 @@ from kvclient._base.real_time import may_be_faked, monotonic
 from kvclient._transport.channel import Connection
 from kvclient._transport.connection import LARGE_REQUEST_BYTES, Connections
 from kvclient._transport.grpc_errors import blames_endpoint, error_from_rpc
+from kvclient._transport.grpc_plugin_lock import avoid_plugin_lock
 from kvclient._transport.identity import cluster_id_of, may_be_same
 from kvclient._transport.namespace import absolute, relative
 from kvclient.errors import ClientClosedError, KvClientError
@@ -59,6 +60,7 @@ class _Channel:
         self._was_ready = False
         self._serves: bool | None = None
         assert connection.open_blocking is not None
+        avoid_plugin_lock()
         with suppress(OSError, ValueError):  # The TLS files are being replaced.
             self.grpc = connection.open_blocking()
 

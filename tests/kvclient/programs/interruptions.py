@@ -2,6 +2,7 @@
 
 import signal
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
 
 from kvclient import Client, ClientClosedError
@@ -11,7 +12,12 @@ ENDPOINT, SPACE = sys.argv[1:]
 kv = Client(ENDPOINT, timeout_s=30)
 kv.put(SPACE, "")
 handled = []
-signal.signal(signal.SIGUSR1, lambda *_: handled.append(kv.get(SPACE)))
+worker = ThreadPoolExecutor(1)
+
+
+def handle(*_: object) -> None:
+    handled.append(kv.get(SPACE))
+    handled.append(worker.submit(kv.get, SPACE).result())
 
 
 def interrupt(frame: FrameType, event: str, _: object) -> None:
@@ -20,9 +26,11 @@ def interrupt(frame: FrameType, event: str, _: object) -> None:
 
 
 # A signal arrives at the start of each function that the call runs in this thread.
+signal.signal(signal.SIGUSR1, handle)
 sys.setprofile(interrupt)
 for _ in range(3):  # The handlers keep the client busy, so the later calls block in grpc itself.
     kv.put(SPACE, "written")
+kv.get_prefix(SPACE)  # This call always goes through the event loop.
 sys.setprofile(None)
 assert len(handled) > 3
 assert kv.get(SPACE).text == "written"
