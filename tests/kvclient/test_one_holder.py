@@ -82,7 +82,7 @@ async def store(tmp_path):
 
 
 async def test_a_restore_makes_no_second_leader_of_a_candidate_that_had_resigned(store, monkeypatch):
-    monkeypatch.setattr(lease, "_RENEWALS_PER_TTL", 3)  # so that only the campaign finds the former key
+    monkeypatch.setattr(aio.Session, "_on_new_stream", lambda _: None)  # Only the campaign finds the old key.
     with (
         sync.Client(store.url, **PATIENT) as kv,
         kv.election(NAME, ttl_s=TTL_S) as a,
