@@ -135,7 +135,7 @@ def test_a_year(release: Release, released: Release, bucket, timeline: Timeline,
 
         with year.step("the last release, a third full"):
             released.install()
-            install_production(kubernetes, bucket, tmp_path, size="300Mi")
+            install_production(kubernetes, bucket, tmp_path, released.chart.parents[1], size="300Mi")
             application.start()
             kubernetes.execute(POD, "python", "-c", FILL, timeout_s=STEP_S)
         user = year.user()
