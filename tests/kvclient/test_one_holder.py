@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
-from kvclient import KvClientError, LockLostError, aio, prefix, sync
+from kvclient import KvClientError, LeaseNotFoundError, LockLostError, aio, prefix, sync
 from kvclient._services import lease
 from kvclient.aio import _job
 from kvnode.pb import rpc_pb2
@@ -338,7 +338,8 @@ class Day:
         key, holder = await self.holder()
         holder.link.go_down()
         self.journal.note(f"expire {key.create_revision}")
-        await self.store.admin.lease.revoke(key.lease)
+        with suppress(LeaseNotFoundError):  # A job that a restore has displaced may have just cleaned up.
+            await self.store.admin.lease.revoke(key.lease)
         await self.holder(besides=key.create_revision)
         holder.link.is_up = True
         await until(lambda: key.create_revision not in self.journal.at_work(), what="it notices the loss")
