@@ -29,7 +29,7 @@ from kvnode.lease.errors import (
 from kvnode.storage.engine import ReadView, WriteBatch
 from kvnode.storage.keyspace import LEASE_PREFIX, id_of_key, lease_key, prefix_end
 
-__all__ = ["CHECKPOINT_INTERVAL_S", "MAX_TTL_S", "Lease", "LeaseLife", "Lessor", "check_ttl"]
+__all__ = ["CHECKPOINT_INTERVAL_S", "MAX_TTL_S", "Lease", "LeaseLife", "Lessor"]
 
 #: In seconds.  etcd has the same limit, so that clock arithmetic in its clients can't overflow.
 MAX_TTL_S: Final = 9_000_000_000
@@ -83,12 +83,6 @@ class Lease:
         self.first_key = self.last_key = b""
         #: Caches a permission check that all attached keys have passed; see ``apply.permissions``.
         self.passed_check: Callable[[bytes], bool] | None = None
-
-
-def check_ttl(ttl_s: int) -> None:
-    """Raise LeaseTtlTooLargeError above ``MAX_TTL_S``."""
-    if ttl_s > MAX_TTL_S:
-        raise LeaseTtlTooLargeError
 
 
 class Lessor:
@@ -181,7 +175,8 @@ class Lessor:
         """
         if lease_id == 0:
             raise LeaseNotFoundError
-        check_ttl(ttl_s)
+        if ttl_s > MAX_TTL_S:
+            raise LeaseTtlTooLargeError
         if lease_id in self._leases:
             raise LeaseExistsError
 

@@ -280,6 +280,16 @@ def test_random_requests_are_answered_like_etcd(etcd_and_kvnode: Sides, seed: in
     compare(etcd_and_kvnode, seed, lambda _: False)
 
 
+def test_a_full_store_is_reported_before_a_ttl_that_is_too_large(etcd_and_kvnode: Sides) -> None:
+    grant = Request(
+        "/etcdserverpb.Lease/LeaseGrant", (pb.LeaseGrantRequest(TTL=2**63 - 1).SerializeToString(),)
+    )
+    for side in etcd_and_kvnode:
+        assert side.ask(grant) == "OUT_OF_RANGE: etcdserver: too large lease TTL"
+        side.call("Maintenance/Alarm", pb.AlarmRequest(action=pb.AlarmRequest.ACTIVATE, alarm=pb.NOSPACE))
+        assert side.ask(grant) == "RESOURCE_EXHAUSTED: etcdserver: mvcc: database space exceeded"
+
+
 def may_differ(request: Request) -> bool:
     """Return whether timing, or a difference that tests/README.md explains, allows other answers."""
     message = decoded(request)

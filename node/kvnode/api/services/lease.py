@@ -24,7 +24,6 @@ from kvnode.apply.intent import Intent
 from kvnode.auth.caller import ANONYMOUS
 from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import ITEMS_PER_STEP, RECORDS_PER_STEP, Steps
-from kvnode.lease.lessor import check_ttl
 from kvnode.pb.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseGrantResponse,
@@ -69,7 +68,6 @@ class LeaseService:
 
     async def grant(self, request: LeaseGrantRequest, call: Call) -> LeaseGrantResponse:
         """Create a lease.  Its ID and TTL are fixed before it enters the log, so that all members agree."""
-        check_ttl(request.TTL)
         request.TTL = max(request.TTL, self._member.config.min_lease_ttl_s)
         if request.ID == 0:
             request.ID = random.getrandbits(63) or 1  # two leases practically never get the same ID
