@@ -6,7 +6,7 @@ from pathlib import Path
 
 import yaml
 from kvoperator.model import names
-from kvtest.operator.boundary.wire import deep, wide
+from kvtest.operator.boundary.wire import deep, encoded, wide
 from kvtest.operator.world import NAME, NAMESPACE
 
 FOREIGN_SECRET = f"../../{NAMESPACE}/secrets/{NAME}-root"
@@ -55,7 +55,8 @@ def from_schema(random, schema):
     if kind == "array":
         item = from_schema(random, schema["items"])
         count = random.choice([1, schema.get("maxItems", 1000)])
-        return None if item is None else [item] * min(count, 1 + 1_000_000 // len(str(item) + "  "))
+        # An API server stores no object that is much larger.
+        return None if item is None else [item] * min(count, 1 + 1_000_000 // len(encoded(item) + ", "))
     if kind == "object":
         fields = schema.get("properties", {})
         chosen = (name for name in fields if name in schema.get("required", ()) or random.random() < 0.3)

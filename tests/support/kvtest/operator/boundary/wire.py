@@ -34,6 +34,11 @@ def _expanded(match):
     return "[" * count + "]" * count if match[1] == "deep" else f"[{','.join(['{}'] * count)}]"
 
 
+def encoded(value):
+    """The JSON that the API server sends for a value with placeholders."""
+    return _PLACEHOLDER.sub(_expanded, json.dumps(value))
+
+
 class Request(NamedTuple):
     method: str
     namespace: str | None
@@ -44,7 +49,7 @@ class _Response:
     connection = None
 
     def __init__(self, objects):
-        self._body = "".join(_PLACEHOLDER.sub(_expanded, json.dumps(one)) + "\n" for one in objects).encode()
+        self._body = "".join(encoded(one) + "\n" for one in objects).encode()
         self.content = self
 
     async def iter_chunked(self, size):
