@@ -155,7 +155,7 @@ def test_mistakes_are_shown_and_can_be_corrected(workload: Kubernetes, etcd: str
     urlopen(f"{etcd}/v3/maintenance/alarm", json.dumps(alarm).encode(), timeout=60).close()
     assert "CORRUPT alarm" in wait_for_reason(again, "FollowInterrupted")["message"]
     run((*etcdctl, "alarm", "disarm"), timeout_s=60)
-    wait_for_reason(again, "AllGood")
+    wait_for_reason(again, "Open")  # like its source
     workload.execute("again-2", "kvctl", "put", "passed", "on")
     change(promote="Switch")
     again.wait_settled(3, 120)
