@@ -40,7 +40,19 @@ def spec_schema(resource):
         (Path(__file__).parents[5] / f"crds/{resource.plural}.kvcluster.dev.yaml").read_text()
     )
     (version,) = (one for one in crd["spec"]["versions"] if resource.api_version.endswith(one["name"]))
-    return version["schema"]["openAPIV3Schema"]["properties"]["spec"]
+    return _without_refused_fields(version["schema"]["openAPIV3Schema"]["properties"]["spec"])
+
+
+def _without_refused_fields(schema):
+    """The CRDs list old field names only to refuse them."""
+    if "properties" not in schema:
+        return schema
+    fields = {
+        name: _without_refused_fields(field)
+        for name, field in schema["properties"].items()
+        if not any(check["rule"] == "false" for check in field.get("x-kubernetes-validations", ()))
+    }
+    return schema | {"properties": fields}
 
 
 def from_schema(random, schema):
