@@ -26,6 +26,7 @@ from kvoperator.clients.login import log_in
 from kvoperator.errors import KubeError
 from kvoperator.model import names
 from kvtest.operator.apiserver import ApiServer, running_api_server
+from kvtest.operator.specs import OPEN
 from kvtest.ports import free_port
 
 __all__ = ["NAMESPACE", "Nodes", "Operator", "audited_server", "cluster", "following", "requests_in", "until"]
@@ -105,7 +106,7 @@ def cluster(name: str) -> Manifest:
         "apiVersion": CLUSTERS.api_version,
         "kind": CLUSTERS.kind,
         "metadata": {"name": name},
-        "spec": {"replicas": 3, "storage": {"size": "1Gi"}},
+        "spec": OPEN | {"replicas": 3, "storage": {"size": "1Gi"}},  # the simulated members have no users
     }
 
 
