@@ -17,6 +17,7 @@ import pytest
 import yaml
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.readers import reader_labels
+from kvoperator.model.requests import Answers
 from kvoperator.model.status import from_timestamp
 from kvoperator.plugin import waiting
 from kvoperator.plugin.app import run
@@ -188,6 +189,23 @@ def test_replace_waits_until_the_new_member_votes(apps: Namespace) -> None:
 
     text = apps.succeeds("replace demo-1 --yes", begin, lambda: apps.report(members=members("a", "d", "c")))
     assert "The new member d votes" in text
+
+
+def test_a_manifest_ends_a_request_only_before_its_answer(apps: Namespace) -> None:
+    name = "kvcluster.dev/replace-member"
+    apps.cluster()
+
+    def sync(**more: str) -> None:
+        apps.request("PATCH", "kvclusters/demo", {"metadata": {"annotations": {name: "demo-1", **more}}})
+
+    def answer_and_sync() -> None:
+        record = Answers().adding(name, apps.take_request()[name])
+        apps.report(members=members("a"))
+        sync(**{"kvcluster.dev/answered": record.encode()})
+
+    assert "somebody has changed the request" in apps.fails("replace demo-1 --yes", sync)
+    steps = (answer_and_sync, lambda: apps.report(members=members("a", "d", "c")))
+    assert "The new member d votes" in apps.succeeds("replace demo-1 --yes", *steps)
 
 
 def test_replace_takes_a_reader_but_recover_and_detach_do_not(apps: Namespace) -> None:
