@@ -17,6 +17,7 @@ from kvclient.methods import ALARM
 from kvclient.tokens import Credentials
 from kvclient.txn import op_put
 from kvnode.apply.changes import Change, Kind, encode_events
+from kvnode.mvcc.revision import REVISION_MARGIN
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState, RelayRequest
 from kvnode.pb.kv_pb2 import Event, KeyValue
 from kvnode.pb.rpc_pb2 import AlarmRequest, AlarmType
@@ -221,8 +222,10 @@ async def test_a_standby_says_that_its_source_is_gone_and_takes_over(start: Star
         await eventually(lags, "the lag grows")
         assert (await target.get("key")).value == b"1"
         state = await control.force_switch(target)
-        assert await contents(target) == before
-        assert (await target.put("key", "2")).header.revision == state.switched_revision + 1
+        skipped_to = state.switched_revision + REVISION_MARGIN
+        after = before | {"revision": skipped_to, "hash": (before["hash"][0], skipped_to)}
+        assert await contents(target) == after
+        assert (await target.put("key", "2")).header.revision == skipped_to + 1
         assert (await follower).was_forced
 
 
