@@ -52,7 +52,7 @@ class Site:
         self.channel.unary_unary(PUT)(request, timeout=DEADLINE_S, wait_for_ready=True)
 
     def held_mib(self) -> dict[str, int]:
-        lines = self.member.http_get("/metrics")[1].splitlines()
+        lines = self.member.http_get("/metrics", timeout_s=DEADLINE_S)[1].splitlines()
         found = (line.split('"') for line in lines if line.startswith("kvnode_memory_held_bytes"))
         return {name: int(float(rest[1:])) >> 20 for _, name, rest in found}
 

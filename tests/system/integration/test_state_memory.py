@@ -18,7 +18,8 @@ pytestmark = pytest.mark.costly
 
 MIB = 2**20
 ALL = {"key": b"/k/", "range_end": b"/k0"}
-WAIT_S = 200
+#: Beside a busy Kubernetes, three members need minutes to compact 340,000 deleted keys.
+WAIT_S = 600
 
 
 def puts(count, key_bytes, **fields):
