@@ -75,11 +75,9 @@ class Fleet:
         return self.files["stores/prod/store.yaml"][1]["metadata"]["annotations"]
 
     def upgrade(self) -> None:
-        """Push, and wait until the HelmRelease has succeeded without a rollback."""
+        """Push, and wait until the HelmRelease has succeeded."""
         self.push()
         ready(SHOP, "helmrelease", "store")
-        history = json.loads(run(("helm", "history", "store", "-n", SHOP.namespace, "-ojson"), timeout_s=60))
-        assert not [one for one in history if "Rollback" in one["description"]]
 
 
 @pytest.fixture(scope="module")
@@ -303,6 +301,7 @@ def installed(fleet: Fleet, environment) -> list[str]:
     namespace, release = from_guide(1)
     namespace["metadata"]["name"] = release["metadata"]["namespace"] = SHOP.namespace
     timeout, release["spec"]["timeout"] = release["spec"]["timeout"], "10s"
+    release["spec"]["maxHistory"] = 0  # Helm then keeps all revisions
     release["spec"]["install"]["strategy"]["retryInterval"] = "2s"
     release["spec"]["upgrade"]["strategy"]["retryInterval"] = "2s"
     values = release["spec"]["values"]
@@ -325,11 +324,21 @@ def installed(fleet: Fleet, environment) -> list[str]:
 
 @pytest.fixture
 def shop(fleet: Fleet, installed: list[str]) -> Iterator[JsonObject]:
-    """The values of the HelmRelease. Against the guide's advice, it rolls back a failed upgrade."""
-    fleet.release["upgrade"] = {"remediation": {"retries": 3}}
+    """The values of the HelmRelease. No upgrade may fail, unless Flux cancels it.
+
+    Flux does that for a new commit, and at times without one.
+    """
+    before = len(outcomes())
     yield fleet.release["values"]
+    assert not [text for text in outcomes()[before:] if "failed" in text and "canceled" not in text]
     assert kvctl("orders", "get", "/orders/first", "--print-value-only") == "kept"
     assert CHARTED.resource()["metadata"]["uid"] == installed[0]
+
+
+def outcomes() -> list[str]:
+    """What Helm says of each revision of the release."""
+    history = json.loads(run(("helm", "history", "store", "-n", SHOP.namespace, "-ojson"), timeout_s=60))
+    return [one["description"] for one in history]
 
 
 def start_application(user: str, image: str) -> None:
@@ -362,13 +371,13 @@ def test_an_install_before_the_nodes_are_there_keeps_its_cluster(installed: list
     CHARTED.wait_settled(3, STEP_S)
 
 
-def test_a_release_reverts_a_bad_edit_within_a_minute(fleet: Fleet, shop: JsonObject, timeline):
-    fleet.release["upgrade"] = from_guide(1)[1]["spec"]["upgrade"]
+def test_a_release_reverts_a_bad_edit_within_a_minute(fleet: Fleet, shop: JsonObject, timeline, monkeypatch):
+    monkeypatch.setitem(fleet.release, "upgrade", from_guide(1)[1]["spec"]["upgrade"])
     assert_revert_arrives(fleet, CHARTED, shop["spec"], timeline)
     ready(SHOP, "helmrelease", "store")
 
 
-def test_an_edit_that_frees_a_full_store_is_not_rolled_back(fleet: Fleet, shop: JsonObject):
+def test_an_edit_that_frees_a_full_store_succeeds(fleet: Fleet, shop: JsonObject):
     fill = "for n in $(seq 40); do head -c 1000000 /dev/urandom | kvctl put /orders/big/$n; done"
     assert "space exceeded" in refusal_for("orders", fill)
     eventually("OutOfSpace", lambda: CHARTED.condition("Degraded").get("reason") == "OutOfSpace", STEP_S)
