@@ -11,7 +11,7 @@ import sys
 import time
 
 import grpc
-from kvclient import KvClientError, prefix
+from kvclient import ConnectionFailedError, KvClientError, prefix
 from kvclient.aio import Client
 from kvclient.methods import PUT
 from kvnode.pb.rpc_pb2 import PutRequest
@@ -52,7 +52,20 @@ async def put_anew(key: str) -> None:
         await call(PutRequest(key=key.encode()), timeout=30)
 
 
+async def until_admitted() -> None:
+    """The firewall refuses a new pod until it knows it."""
+    async with Client.from_env(timeout_s=90) as client:
+        while True:
+            try:
+                await client.get(PREFIX)
+                return
+            except ConnectionFailedError as error:
+                print(error, flush=True)
+                await asyncio.sleep(0.5)
+
+
 async def stay_connected() -> None:
+    await until_admitted()
     async with Client.from_env(timeout_s=90) as client, client.watch(prefix(PREFIX)) as watch:
         lease = await client.lease.grant(120)
         async with client.lease.keep(lease.ID) as keeper, asyncio.TaskGroup() as group:
