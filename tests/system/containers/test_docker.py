@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 from kubelab import layout
+from kvnode.server.errors import ExitCode
 from kvtest.containers import ETCD_IMAGE, PATIENT, sh, wait_for
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(900), pytest.mark.usefixtures("docker")]
@@ -51,7 +52,15 @@ def page(url):
 
 
 def test_docker_run_gives_a_store_whose_greeting_can_be_followed():
-    container = sh(f"docker run --detach -p 2379:2379 --env ALLOW_NONE_AUTHENTICATION=yes {ETCD_IMAGE}")
+    """Only a container without settings greets, and that needs the data of an earlier one."""
+    assert "set ETCD_ROOT_PASSWORD" in sh(f"docker run --rm {ETCD_IMAGE}", status=ExitCode.CONFIG)
+    run = "docker run --detach -p 2379:2379 --volume greeted:/var/lib/etcd"
+    first = sh(f"{run} --env ALLOW_NONE_AUTHENTICATION=yes {ETCD_IMAGE}")
+    try:
+        wait_for(f"docker logs {first}", "ready to serve client requests")
+    finally:
+        sh(f"docker stop {first}")
+    container = sh(f"{run} {ETCD_IMAGE}")
     try:
         greeting = wait_for(f"docker logs {container}", "Ctrl-C")
         print(greeting)
