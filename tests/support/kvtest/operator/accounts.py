@@ -27,6 +27,7 @@ __all__ = [
     "certificate_name",
     "pods_that_admit_users",
     "read_secret",
+    "remember_certificates",
     "set_secret",
     "simulated_accounts",
     "unmet_promise",
@@ -188,6 +189,13 @@ def certificate_name(world: "World", secret: str = "shop") -> str:
     return facts.common_name if facts else ""
 
 
+def remember_certificates(world: "World") -> None:
+    """Call this before a Secret changes. A certificate's user outlasts the end of TLS."""
+    for user in world.kube.all(USERS, NAMESPACE):
+        if name := certificate_name(world, user["metadata"]["name"]):
+            world.last_certificates[user["metadata"]["uid"]] = name
+
+
 def set_secret(world: "World", name: str, values: dict[str, str]) -> None:
     """Create a Secret, or change some of its keys."""
     live = world.kube.find(SECRETS, NAMESPACE, name)
@@ -245,7 +253,7 @@ def unmet_promise(world: "World") -> str:
     for one in world.kube.all(USERS, NAMESPACE):
         metadata = one["metadata"]
         allowed |= {
-            certificate_name(world, metadata["name"]),
+            certificate_name(world, metadata["name"]) or world.last_certificates.get(metadata["uid"], ""),
             identity_of(one).certificate_user(metadata["uid"]),
         }
     if left := {*accounts.roles, *accounts.permissions} - allowed:
