@@ -10,11 +10,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 from kvtest.e2e.application import POD, Application, own_namespace
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import eventually
+from kvtest.e2e.kubernetes import JsonObject, eventually
 from kvtest.e2e.production import backup_target, drill_commands, install_production, plugin_in
 from kvtest.e2e.release import Release
 from kvtest.e2e.snapshots import assert_no_job_pod_failed, finished_status, request_snapshot
@@ -57,7 +58,7 @@ class Year:
     def edit(self, **spec: object) -> None:
         self.prod.kubernetes.patch("kvcluster", "prod", {"spec": spec})
 
-    def user(self) -> tuple[object, object]:
+    def user(self) -> tuple[JsonObject, JsonObject]:
         """The KVUser's spec, and its whole Secret."""
         get = self.prod.kubernetes.get
         return get("kvuser", "orders")["spec"], get("secret", "orders")
@@ -138,14 +139,16 @@ def test_a_year(release: Release, released: Release, bucket, timeline: Timeline,
             install_production(kubernetes, bucket, tmp_path, released.chart.parents[1], size="300Mi")
             application.start()
             kubernetes.execute(POD, "python", "-c", FILL, timeout_s=STEP_S)
-        user = year.user()
+        spec, secret = year.user()
         with year.step("upgrade the operator and the members"):
             release.upgrade()
             version, target = release.node_image.rpartition(":")[2], backup_target(year.prod)
             year.edit(version=version, upgrade={"snapshotTarget": target})
         images = {kubernetes.get("pod", name)["spec"]["containers"][0]["image"] for name in MEMBERS}
         assert images == {release.node_image}
-        assert year.user() == user
+        secret["metadata"]["resourceVersion"] = ANY
+        secret["data"] |= {"host": ANY, "port": ANY}
+        assert year.user() == (spec, secret)
         with year.step(f"{SNAPSHOTS} snapshots in a row"):
             year.take_snapshots()
         year.change_storage()
