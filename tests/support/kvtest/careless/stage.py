@@ -105,24 +105,26 @@ class Stage:
     def call(self, method: str, **fields: object):
         """Make a call that must not be refused.  Repeat it if it times out, as on a busy machine."""
 
-        def attempt():
+        def attempt() -> list | None:
+            """The answer is in a list, because that of a failed transaction is false."""
             try:
-                return self.user().call(method, DEADLINE_S, **fields)
+                return [self.user().call(method, DEADLINE_S, **fields)]
             except grpc.RpcError as error:
                 if method in ("Lease.LeaseRevoke", "KV.Compact") and error.code().name in _DONE:
-                    return True
+                    return [True]
                 if "timed out" not in error.details():
                     raise
 
-        return wait_until(attempt, method)
+        return wait_until(attempt, method)[0]
 
     def is_served(self, method: str, **fields: object) -> bool:
         try:
-            return bool(self.call(method, **fields))
+            self.call(method, **fields)
         except grpc.RpcError as error:
             if "reason=MemoryFull" not in error.details():
                 raise
             return False
+        return True
 
     def puts(self, prefix: bytes, number: int, **fields: object) -> dict:
         """Return the nth transaction of 100 keys."""
