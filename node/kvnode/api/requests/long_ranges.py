@@ -56,6 +56,8 @@ LIMIT_BYTES: Final = 64 * 2**20
 FROM_DISK_BYTES: Final = 16 * 2**20
 #: Memory of a read that has not begun, besides its request.
 PENDING_READ_BYTES: Final = 2000
+#: Memory of each late range: protobuf's objects for its request, and for its place in the response.
+LATE_RANGE_BYTES: Final = 1300
 
 
 @dataclass(slots=True)
@@ -136,7 +138,9 @@ class LongRanges:
     def complete(self, call: UnaryCall, late: DeferredRanges, answer: Callable[[], None]) -> None:
         """Read the missing ranges of a write, and then call ``answer``, or fail the call."""
         requests = [missing[0] for missing in late.missing]
-        size_bytes = PENDING_READ_BYTES + REQUEST_COPIES * sum(request.ByteSize() for request in requests)
+        size_bytes = PENDING_READ_BYTES + sum(
+            LATE_RANGE_BYTES + REQUEST_COPIES * request.ByteSize() for request in requests
+        )
         flow = self._gate.flow(call)
         now_s = self._gate.now_s()
         memory = self._member.memory

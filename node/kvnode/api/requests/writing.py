@@ -164,6 +164,11 @@ class Write(Ticket):
             admission.quotas.check_history(intent, caller, admission.writes.used_us * WRITTEN_BYTES_PER_US)
         if not intent.is_plain:
             self._check_fits()
+        if intent.has_ranges and intent.has_pairs and gate.member.memory.requests.excess_bytes:
+            # The ranges of applied writes wait to be read, and can't be refused.  So add none, except for a
+            # client that holds little.
+            gate.member.memory.requests.take_for((self.flow.client,), self.size_bytes)
+            gate.release(self.flow.client, self.size_bytes)
         if applier.following.is_on:
             # This cluster is a standby and forwards the write, so its source decides whether there is room.
             self._propose(caller)

@@ -134,6 +134,7 @@ KNOWN = {
     "hot-key": Pattern(("rewrite a key",), value_bytes=100_000, quota="bytes"),
     "mutex": Pattern(("take Go's mutex",), workers=300, old_keys=5000, members=1),
     "many-sorts": Pattern(("write and sort often",), old_keys=20_000),
+    "queued-sorts": Pattern(("write and sort often",), workers=1000, old_keys=20_000, members=1),
     "rate": Pattern(("rewrite a key",), value_bytes=100_000, quota="rate"),
     "replays": Pattern(("watch the past", "rewrite a key"), workers=300, old_keys=20_000),
     "lease-keys": Pattern(("list a lease's keys", "renew a lease"), workers=1000, old_keys=20_000),
