@@ -294,7 +294,7 @@ def backups() -> Iterator[Panel]:
         "Lag behind the source",
         "s",
         (f"{each('kvnode_follow_lag_seconds')} {follows}", "$pod"),
-        about="A forced promotion may lose the writes of this time. Up to a second is normal.",
+        about="A failover may lose the writes of this time. Up to a second is normal.",
     ).no_value("follows no source")
     yield chart(
         "Revisions behind the source",

@@ -114,9 +114,7 @@ def alarm_list() -> None:
 
 
 @alarm.command("disarm")
-@click.option(
-    "--fence", is_flag=True, help="Also let a cluster that was switched to another one take writes again."
-)
+@click.option("--fence", is_flag=True, help="Also let the source of a switchover take writes again.")
 def alarm_disarm(fence: bool) -> None:
     """Clear all active alarms."""
 

@@ -14,7 +14,7 @@ def follow_metrics(member: Member) -> Iterator[Family]:
     yield gauge("kvnode_following", "1 while the cluster follows a source.", int(following.is_on))
     yield gauge(
         "kvnode_fenced",
-        "1 while the cluster refuses writes, because it was switched to another one.",
+        "1 while the cluster refuses writes, because it was the source of a switchover.",
         int(bool(following.state.fenced_by)),
     )
     yield gauge(
