@@ -8,6 +8,7 @@ import json
 import shutil
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -233,6 +234,27 @@ def test_a_recovery_that_is_left_in_git_does_not_act_in_a_later_outage(
         assert volumes(PLAIN) == before
 
 
+def replace_between_syncs(fleet: Fleet, kv: Plugin, member: str) -> str:
+    """Run the plugin. Flux would overwrite an unanswered request, so it waits for the operator's answer."""
+    spec = fleet.files["flux/prod.yaml"][0]["spec"]
+    spec["suspend"] = True
+    fleet.push()
+    eventually(
+        "Flux's last sync has ended",
+        lambda: (
+            condition(FLUX.get("kustomization", "prod-store"), "Reconciling").get("reason") != "Progressing"
+        ),
+        STEP_S,
+    )
+    with ThreadPoolExecutor() as pool:
+        output = pool.submit(kv, "replace", member, "--yes")
+        answers = lambda: PLAIN.resource()["metadata"]["annotations"]["kvcluster.dev/answered"]  # noqa: E731
+        eventually("the request is answered", lambda: output.done() or f"{member}/" in answers(), STEP_S)
+        spec["suspend"] = False
+        fleet.push()
+        return output.result()
+
+
 def test_a_replacement_in_git_acts_once_even_in_a_new_kvcluster(fleet: Fleet, prod: Writer, kv: Plugin):
     first = volumes(PLAIN)
     fleet.requests["kvcluster.dev/replace-member"] = "prod-1"
@@ -243,7 +265,7 @@ def test_a_replacement_in_git_acts_once_even_in_a_new_kvcluster(fleet: Fleet, pr
     wait_for_refusal(time.time())
     assert volumes(PLAIN) == second
 
-    assert "Replaced prod-1" in kv("replace", "prod-1", "--yes")  # a person may still ask
+    assert "Replaced prod-1" in replace_between_syncs(fleet, kv, "prod-1")  # a person may still ask
     PLAIN.wait_settled(3, STEP_S)
     third = volumes(PLAIN)
     assert len(third - second) == 1
