@@ -38,9 +38,9 @@ class Members:
         return self._clusters.setdefault(service, [first])
 
     async def observe(self, endpoints: Mapping[int, str], cluster_id: int | None = None) -> MemberReport:
-        if not endpoints:
+        if 0 not in endpoints:  # the others may start first, but wait for it to create the cluster
             return MemberReport(membership=None, statuses={})
-        members = self._of(endpoints[min(endpoints)])
+        members = self._of(endpoints[0])
         statuses = {}
         for ordinal, url in endpoints.items():
             for index, member in enumerate(members):
