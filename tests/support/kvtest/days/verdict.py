@@ -54,6 +54,12 @@ TRADES = [
         counts="wait",
         is_only_beside_etcd=True,
     ),
+    Loss(
+        "A linearizable read, if one of three voters has forwarded a write that no follower can store",
+        days="leader-mtu",
+        clients="all",
+        counts="get",
+    ),
 ]
 KNOWN_DEFECTS = [
     Loss(
