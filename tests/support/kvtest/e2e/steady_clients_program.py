@@ -1,4 +1,4 @@
-"""What tests/tools/bench/steady_clients does, with our client and a KVUser's Secret."""
+"""What the Go program steady_clients does, with our client and a KVUser's Secret."""
 
 import asyncio
 import json
