@@ -23,7 +23,6 @@ from kvtools.stores import Store
 from kvoperator.agent.access import replace_users
 from kvoperator.agent.errors import AgentError
 from kvoperator.agent.restore import RestoreArguments, create_directory, restore_plan
-from kvoperator.model.fence import own_fence_in
 from kvoperator.model.restore import Failure
 
 __all__ = ["prepare", "require_empty", "restore_beside_data", "swap"]
@@ -103,9 +102,7 @@ def _require_writable(state: FinalState) -> None:
 
     The operator checks this too, but a standby may have taken over since then.
     """
-    fence = own_fence_in(state.applier.following.state.replaced_by)
-    # A restore is the way to continue with the data of a cluster that was restored in this one's place.
-    if state.is_fenced and not (fence and fence.evidence == "archive"):
+    if state.is_fenced:
         raise AgentError(
             "the cluster has a fence or a CORRUPT alarm. If a standby has taken over, both would take "
             "writes. Otherwise run `kvctl alarm disarm --fence` first"

@@ -14,6 +14,7 @@ _TAG: Final = re.compile(r"\[kvoperator: (standby|archive) ([^\]]{1,1500})\]")
 
 class OwnFence(NamedTuple):
     evidence: Literal["standby", "archive"]
+    """Only 0.11.0 has set fences on the evidence of an archive."""
     successors: tuple[str, ...]
     """NAMESPACE/NAME of the standbys, or the names of the archives."""
 

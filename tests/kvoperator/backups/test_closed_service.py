@@ -4,6 +4,7 @@ import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SERVICES
 from kvoperator.errors import KubeUnavailableError
 from kvoperator.manifests.archiver import Archiver
+from kvoperator.model.fence import OwnFence
 from kvoperator.model.names import LABEL_SERVING, headless_name
 from kvtest.operator import advice
 from kvtest.operator.archiver import POD
@@ -95,11 +96,27 @@ async def test_a_drill_whose_standby_is_ignored_beforehand_never_closes_the_sour
         assert not world.cluster.own_fence
 
 
-async def test_a_cluster_that_was_restored_elsewhere_stays_closed_without_its_archiver():
+async def test_a_successor_in_the_bucket_only_causes_a_warning():
     world = await settled(1, backup=BACKUP)
     world.archiver.overrides = {"successors": ["c0ffee"]}
-    await turns(world, 4)
-    assert ready(world) == ("False", "Superseded")
+    for _ in range(10):
+        await turns(world, 1)
+        assert (is_open(world), world.cluster.own_fence) == (True, None)
+    assert ready(world) == ("True", "Superseded")
+
+
+async def fenced_by_last_release():
+    world = await settled(1, backup=BACKUP)
+    world.archiver.overrides = {"successors": ["c0ffee"]}
+    world.cluster.own_fence = OwnFence("archive", ("c0ffee",))
+    await turns(world, 5)
+    assert (is_open(world), ready(world)) == (False, ("False", "Superseded"))
+    return world
+
+
+@pytest.mark.parametrize("decision", ["advice", "disarm"])
+async def test_a_stored_fence_stays_until_its_owner_decides_and_never_comes_back(decision):
+    world = await fenced_by_last_release()
     remedy = advice.remedies(world)[-1]
     world.archiver.is_reachable = False
     world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, POD))
@@ -107,17 +124,21 @@ async def test_a_cluster_that_was_restored_elsewhere_stays_closed_without_its_ar
         await turns(world, 1)
         assert not is_open(world)
     assert world.cluster.own_fence
-    advice.run(world, remedy)
+    if decision == "advice":
+        advice.run(world, remedy)
+    else:
+        world.cluster.own_fence = None
     await turns(world, 5)
-    assert is_open(world)
-    assert not world.cluster.own_fence
+    assert (is_open(world), world.cluster.own_fence) == (True, None)
+    world.archiver.is_reachable = True
+    world.change_spec({"backup": BACKUP})  # Git takes the patch back
+    await turns(world, 10)
+    assert (is_open(world), world.cluster.own_fence, ready(world)) == (True, None, ("True", "Superseded"))
 
 
 @pytest.mark.parametrize("report", [None, {"errors": {"survey": "the bucket doesn't answer"}}])
 async def test_a_replaced_cluster_wakes_up_fenced_although_its_archiver_knows_nothing(report):
-    world = await settled(1, backup=BACKUP)
-    world.archiver.overrides = {"successors": ["c0ffee"]}
-    await turns(world, 5)
+    world = await fenced_by_last_release()
     world.change_spec({"hibernated": True})
     await turns(world, 20)
     assert not world.processes

@@ -1,4 +1,4 @@
-"""Fences a cluster that another one has replaced, and lifts that fence once the evidence is gone or ignored.
+"""Fences a cluster that its standby has replaced, and lifts that fence once the standby is gone or ignored.
 
 A closed Service doesn't stop connections that are open, or clients that name pods.
 """
@@ -14,7 +14,7 @@ from kvoperator.model.conditions import Condition
 from kvoperator.model.fence import OwnFence
 from kvoperator.model.follow import is_following
 
-__all__ = ["SetFence", "fence_changes"]
+__all__ = ["SetFence", "fence_changes", "fencing_archives"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,20 +23,25 @@ class SetFence:
     """None lifts the operator's fence."""
 
 
-def fence_changes(
-    context: Context, successors: Sequence[str], sole_writer: Sequence[Condition]
-) -> Iterator[Change[SetFence]]:
-    """``successors`` are the archives of the clusters that were restored in this one's place."""
+def fencing_archives(context: Context) -> list[str]:
+    """The archives that a stored fence of 0.11.0 names. It stays until the owner ignores them."""
+    backup, fence = context.spec.backup, context.observed.own_fence
+    if backup is None or fence is None or fence.evidence != "archive":
+        return []
+    return [name for name in fence.successors if name not in backup.ignored_archives]
+
+
+def fence_changes(context: Context, sole_writer: Sequence[Condition]) -> Iterator[Change[SetFence]]:
     observed = context.observed
     if context.view.membership is None or context.mode is not Mode.SERVING:
         return
     if is_following(context.spec.follow, observed.status):  # it takes no writes of its own
         return
     standbys = replacing_standbys(observed)
-    if observed.own_fence and not (successors or standbys):
+    if observed.own_fence and not (standbys or fencing_archives(context)):
         yield _change(None, "lift the fence, so that the cluster takes writes again")
-    elif (successors or standbys) and sole_writer and not observed.is_fenced:
-        fence = OwnFence("standby", standbys) if standbys else OwnFence("archive", tuple(successors))
+    elif standbys and sole_writer and not observed.is_fenced:
+        fence = OwnFence("standby", standbys)
         yield _change(fence, "stop the writes, because another cluster has replaced this one")
 
 

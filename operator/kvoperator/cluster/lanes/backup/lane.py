@@ -14,7 +14,7 @@ from kvoperator.clients.events import Event
 from kvoperator.clients.kube import NETWORK_POLICIES, PODS, SECRETS, SERVICES, STATEFUL_SETS
 from kvoperator.cluster.act import healthy_endpoints
 from kvoperator.cluster.lanes.backup.fence import SetFence, fence_changes
-from kvoperator.cluster.lanes.backup.others import archive_conditions, sole_writer_conditions, successors_of
+from kvoperator.cluster.lanes.backup.others import archive_conditions, sole_writer_conditions
 from kvoperator.cluster.lanes.backup.plan import (
     Action,
     Apply,
@@ -47,13 +47,13 @@ async def _propose(context: Context, tools: Tools) -> Proposal[Action | SetFence
     old_condition = observed.status.condition(ConditionType.BACKUP_READY)
     if backup is None and old_condition is None and not await _has_archiver(context, tools):
         writer_conditions = sole_writer_conditions(context, None)
-        fencing = tuple(fence_changes(context, (), writer_conditions))
+        fencing = tuple(fence_changes(context, writer_conditions))
         return Proposal(changes=fencing, conditions=writer_conditions, sections={"backup": None})
     if old_condition is not None and old_condition.status == ConditionStatus.FALSE:
         tools.cache.forget_secrets(observed.namespace)  # the user may be correcting a Secret
     live = await _observe(context, tools)
     writer_conditions = sole_writer_conditions(context, live.report)
-    fencing = tuple(fence_changes(context, successors_of(context, live.report), writer_conditions))
+    fencing = tuple(fence_changes(context, writer_conditions))
     planned_changes = tuple(changes(context, live))
     if backup is None:
         tools.metrics.backups.show(observed.namespace, observed.name, {})  # removes the metrics

@@ -1,13 +1,13 @@
 """Warns about other clusters, as the backup target and the standbys reveal them.
 
 ArchiveContinued is False if another archive has data that this cluster may lack. SoleWriter is False if a
-promoted standby or a restored cluster takes writes in this cluster's place. With the reason ServiceClosed,
-either one keeps clients out; see `facts.closure`.
+promoted standby or a restored cluster takes writes in this cluster's place. A file in the target only
+gives a warning: anybody who applies the same manifest elsewhere may have written it.
 """
 
 from collections.abc import Iterable
-from dataclasses import replace
 
+from kvoperator.cluster.lanes.backup.fence import fencing_archives
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.facts.closure import awaits_archives
 from kvoperator.cluster.plan.facts.mode import Mode
@@ -19,7 +19,7 @@ from kvoperator.model.conditions import Condition, ConditionStatus, ConditionTyp
 from kvoperator.model.names import ANNOTATION_IGNORED_STANDBYS
 from kvoperator.model.standbys import ignored_standbys
 
-__all__ = ["archive_conditions", "sole_writer_conditions", "successors_of"]
+__all__ = ["archive_conditions", "sole_writer_conditions"]
 
 
 def archive_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
@@ -74,19 +74,6 @@ def _remedy_to_ignore(context: Context, purpose: str, archives: Iterable[str]) -
     return by_patch(context.observed, purpose, {"backup": {"ignoredArchives": [*ignored, *archives]}})
 
 
-def successors_of(context: Context, report: ArchiverReport | None) -> list[str]:
-    """The archives of the clusters that were restored in this one's place.
-
-    Until the archiver reports, as after a hibernation, the fence remembers them.
-    """
-    backup, fence = context.spec.backup, context.observed.own_fence
-    if report and report.location and not _is_unsure(report):
-        return list(report.successors)
-    if backup and fence and fence.evidence == "archive":
-        return [name for name in fence.successors if name not in backup.ignored_archives]
-    return []
-
-
 def sole_writer_conditions(context: Context, report: ArchiverReport | None) -> tuple[Condition, ...]:
     """The condition SoleWriter. A person must choose which cluster's writes count."""
     observed = context.observed
@@ -94,22 +81,16 @@ def sole_writer_conditions(context: Context, report: ArchiverReport | None) -> t
     has_alarm = any(status.has_corrupt_alarm for status in observed.statuses.values())
     if context.mode is Mode.HIBERNATED or observed.is_switched or has_alarm:  # it takes no writes
         return ()
-    report = replace(report or ArchiverReport(), successors=successors_of(context, report))
+    report = report or ArchiverReport()
     old_conditions = tuple(condition for condition in observed.status.conditions if condition.type == kind)
-    is_unknown = context.spec.backup is not None and not report.location
-    if observed.own_fence:
-        old_conditions = ()  # the fence remembers the evidence
-    if is_unknown and any(old.reason == Reason.SERVICE_CLOSED for old in old_conditions):
-        # Without an archiver, only the command that ignores an archive opens the Service.
-        is_ignored = context.spec.backup and context.spec.backup.ignored_archives
-        if not is_ignored or old_conditions[0].observed_generation == observed.generation:
-            return old_conditions
-        old_conditions = ()
+    if not observed.statuses:  # only the members know whether their writes are blocked
+        is_closed = observed.status.reason(kind) == Reason.SERVICE_CLOSED
+        is_unknown = context.spec.backup is not None and not report.location
+        return old_conditions if is_closed or is_unknown or _diagnose_other_writer(context, report) else ()
     if diagnosis := _diagnose_other_writer(context, report):
-        if not observed.statuses:  # only the members know whether their writes are blocked
-            return old_conditions
         return (context.condition(kind, False, *diagnosis),)
-    return old_conditions if is_unknown else ()
+    is_unknown = context.spec.backup is not None and not report.location
+    return tuple(old for old in old_conditions if is_unknown and old.reason != Reason.SERVICE_CLOSED)
 
 
 def _diagnose_other_writer(context: Context, report: ArchiverReport) -> Diagnosis | None:
@@ -121,10 +102,11 @@ def _diagnose_other_writer(context: Context, report: ArchiverReport) -> Diagnosi
     )
     purpose = "To keep this one"
     problem = "writes may go to two clusters. Keep one, and hibernate or delete the other"
-    if report.successors:
-        problem += f": {', '.join(report.successors)} was restored in this one's place"
-        diagnosis = advise(Reason.SUPERSEDED, problem, _remedy_to_ignore(context, purpose, report.successors))
-        return _closing(diagnosis, is_closed=True)
+    fencing = fencing_archives(context)
+    if successors := fencing or report.successors:
+        problem += f": {', '.join(successors)} was restored in this one's place"
+        diagnosis = advise(Reason.SUPERSEDED, problem, _remedy_to_ignore(context, purpose, successors))
+        return _closing(diagnosis, is_closed=bool(fencing))
     if standbys := sorted({*observed_standbys, *report.standbys}.difference(ignored)):
         problem += f": the standby {', '.join(standbys)} has taken over"
         remedy = by_annotating(

@@ -19,11 +19,11 @@ def awaits_archives(observed: Observed) -> bool:
 def is_replaced(observed: Observed) -> bool:
     """Whether another cluster takes this one's writes, by evidence that only this cluster's owner controls.
 
-    That is a standby in its own namespace, or an archive in its own folder. Anybody else could claim to have
-    replaced it, so other evidence only gives a warning.
+    That is a standby in its own namespace, or a fence that 0.11.0 has stored in the members. Anybody else
+    could claim to have replaced it, so other evidence only gives a warning.
     """
-    is_restored_elsewhere = observed.status.reason(ConditionType.SOLE_WRITER) == Reason.SERVICE_CLOSED
-    return is_restored_elsewhere or bool(replacing_standbys(observed))
+    has_stored_fence = observed.status.reason(ConditionType.SOLE_WRITER) == Reason.SERVICE_CLOSED
+    return has_stored_fence or bool(replacing_standbys(observed))
 
 
 def replacing_standbys(observed: Observed) -> tuple[str, ...]:
