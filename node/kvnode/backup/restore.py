@@ -71,6 +71,7 @@ def restore(
     initial_cluster: Mapping[str, Sequence[str]],
     initial_cluster_token: str,
     bump_revision: int = 0,
+    min_revision: int = 0,
     mark_compacted: bool = False,
     wal_dir: Path | None = None,
     checks_hash: bool = True,
@@ -87,6 +88,7 @@ def restore(
         initial_cluster_token: Distinguishes clusters that were restored from the same file.
         bump_revision: Added to the revision, so that clients that saw later revisions of the lost cluster
             never see it go backwards.
+        min_revision: The bump is raised as far as needed to reach this revision.
         mark_compacted: Mark every revision before the restored one as compacted, so that watchers of the lost
             cluster start again.
         wal_dir: Where to create the log, if not in ``data_dir``.  Must not have a log.
@@ -115,6 +117,7 @@ def restore(
             else stack.enter_context(open_snapshot(snapshot, scratch=scratch, checks_hash=checks_hash))
         )
         sha256 = opened.sha256()
+        bump_revision = max(bump_revision, min_revision - max(opened.header.revision, FIRST_REVISION))
         if bump_revision:
             # Members with different revisions must not form one cluster.
             initial_cluster_token += f"\0{bump_revision}"

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
+from itertools import islice
 from typing import Final
 
 from kvtools.backup.catalog import Catalog
@@ -26,7 +27,8 @@ _ABANDONED_AFTER_MS: Final = 8 * 86_400_000
 _ARCHIVE_FILE: Final = re.compile(
     r"(?:([^/]+)/)??(?:generation-([1-9]\d{0,8})/)?(v\d+-[0-9a-f]{16}/.+|reason\.txt)"
 )
-_REPLACES_FILE: Final = re.compile(r"([^/]+)/replaces/([0-9a-f]+)-(\d+)")
+_REPLACES_FILE: Final = re.compile(r"(?:([^/]+)/)?replaces/([0-9a-f]+)-(\d+)")
+_PROTECTION_FILE: Final = re.compile(r"([^/]+)/protection/(\d{1,9})((?:-[a-z]+){0,9})")
 _BARRIER_FILE: Final = re.compile(r"(?:([^/]+)/)?(fences|standby)/(\d+)-(up|lifted)")
 
 
@@ -58,6 +60,10 @@ class History:
         return max((file.time_ms for file in last if file), default=0)
 
     @cached_property
+    def begin_ms(self) -> int:
+        return min((snapshot.time_ms for snapshot in self.catalog.snapshots), default=self.end_ms)
+
+    @cached_property
     def has_data(self) -> bool:
         """False if its cluster was lost before the archiver had stored a snapshot or a write."""
         spans = self.catalog.segments.spans()
@@ -66,6 +72,16 @@ class History:
     def has_outlasted(self, other: "History") -> bool:
         """Whether this history went on long after ``other`` ended.  False if ``other`` has no file yet."""
         return 0 < other.end_ms < self.end_ms - _ABANDONED_AFTER_MS
+
+    def passed_ms(self, revision: int) -> int:
+        """When this history went beyond the revision; 0 if it hasn't."""
+        snapshots = (file.time_ms for file in self.catalog.snapshots if file.revision > revision)
+        segments = (time_ms for _, _, last, time_ms in self.catalog.segments.spans() if last > revision)
+        return min([*snapshots, *islice(segments, 1)], default=0)
+
+    def ran_beside(self, other: "History", since_ms: int) -> bool:
+        """Whether this history was still written after that time, and ``other`` hasn't outlasted it."""
+        return 0 < since_ms < self.end_ms and not other.has_outlasted(self)
 
     def is_named(self, names: Collection[str]) -> bool:
         path = f"{self.folder}/{folder_of_generation(self.catalog.generation)}"
@@ -79,7 +95,9 @@ class Listing:
         self.url = url
         #: The names of all top-level files and folders, including those that belong to no archive.
         self.names: set[str] = set()
-        self.modified_s = 0.0
+        #: When the store last got a backup file, by folder.
+        self.modified_s: dict[str, float] = {}
+        self._protections: dict[str, tuple[int, list[str]]] = {}
         #: Each tuple has the successor's folder, and the ID and last revision of the replaced cluster.
         self._replacements: set[tuple[str, int, int]] = set()
         self._barriers: dict[tuple[str, str], tuple[int, bool]] = {}
@@ -126,18 +144,31 @@ class Listing:
             if number not in generations:
                 generations[number] = Catalog((), number)
             generations[number].add(match[3], file.size)
-            self.modified_s = max(self.modified_s, file.modified)
+            self.modified_s[match[1] or ""] = max(self.modified_s.get(match[1] or "", 0), file.modified)
         elif match := _BARRIER_FILE.fullmatch(file.name):
             key = match[1] or "", Barrier(match[2])
             self._barriers[key] = max(self.barrier(*key), (int(match[3]), match[4] == "up"))
         elif match := _REPLACES_FILE.fullmatch(file.name):
-            self._replacements.add((match[1], int(match[2], 16), int(match[3])))
+            self._replacements.add((match[1] or "", int(match[2], 16), int(match[3])))
             return
+        elif match := _PROTECTION_FILE.fullmatch(file.name):
+            record = int(match[2]), match[3].split("-")[1:]
+            self._protections[match[1]] = max(self._protections.get(match[1], record), record)
         self.names.add(file.name.partition("/")[0].removesuffix(".sha256"))
 
     def barrier(self, folder: str, kind: Barrier) -> tuple[int, bool]:
         """Return how often the write barrier was set or lifted, and whether it is set now."""
         return self._barriers.get((folder, kind), (0, False))
+
+    def protection(self, folder: str) -> list[str] | None:
+        """Return the words that say how the folder's cluster was last protected; None without a record."""
+        return self._protections[folder][1] if folder in self._protections else None
+
+    def new_protection(self, folder: str, words: Collection[str]) -> str | None:
+        """Return the name of the empty file that would record this protection; None if it is recorded."""
+        number, recorded = self._protections.get(folder, (0, None))
+        name = "-".join([f"{folder}/protection/{number + 1}", *sorted(words)])
+        return None if recorded == sorted(words) else name
 
     def of_cluster(self, cluster_id: int | None) -> list[History]:
         return [history for history in self.histories if history.catalog.cluster_id == cluster_id]
@@ -146,23 +177,32 @@ class Listing:
         """Return the histories that no later cluster has replaced.
 
         For example, the file ``B/replaces/A-100`` excludes the histories of cluster A.  The file is ignored
-        if A went on to revision 101.  It is also ignored until B has a snapshot or is the folder of the
-        ``running`` cluster, because B's restore may have been abandoned.
+        if A went on to revision 101, or ran on unfenced after B had.  It is also ignored until B has a
+        snapshot or is the folder of the ``running`` cluster, because B's restore may have been abandoned.
+
+        An idle cluster adds files without new revisions.  So if a copy B took A for lost, and A's archiver
+        has since come back, only the times of A's files show that A still runs.
         """
         candidates = [
             history for history in self.histories if history.has_data and not history.is_named(ignored)
         ]
-        successors = {running, *(history.folder for history in candidates if history.catalog.snapshots)}
-        ends = dict(
-            sorted(
-                (replaced_id, end) for folder, replaced_id, end in self._replacements if folder in successors
+        # The earliest generation of each folder.
+        successors = {history.folder: history for history in candidates if history.catalog.snapshots}
+
+        def replaces(folder: str, history: History, end: int) -> bool:
+            if (successor := successors.get(folder)) is None:
+                return folder == running
+            is_fenced = self.barrier(history.folder, Barrier.FENCE)[1]
+            return is_fenced or not history.ran_beside(successor, successor.passed_ms(end))
+
+        def is_replaced(history: History) -> bool:
+            return any(
+                replaces(folder, history, end)
+                for folder, replaced_id, end in self._replacements
+                if replaced_id == history.catalog.cluster_id and end >= history.catalog.last_revision
             )
-        )
-        return [
-            history
-            for history in candidates
-            if ends.get(history.catalog.cluster_id or 0, 0) < history.catalog.last_revision
-        ]
+
+        return [history for history in candidates if not is_replaced(history)]
 
     def predecessors(self, cluster_id: int | None) -> set[int]:
         """Return the IDs of the clusters that this cluster has replaced, whatever they have written since."""
@@ -173,12 +213,13 @@ class Listing:
         """Record that the cluster in the folder ``successor`` replaces ``cluster_id``.
 
         Return the names of the empty marker files that the caller must write.  The successor inherits the
-        predecessors, so that archives can be deleted in any order.
+        predecessors, so that archives can be deleted in any order.  It doesn't replace those that ran on.
         """
         histories = self.of_cluster(cluster_id)
         folders = {history.folder for history in histories}
+        ran_on = {history.catalog.cluster_id for history in self.unreplaced(running=f"{cluster_id:x}")}
         new = {
-            (successor, replaced_id, end)
+            (successor, replaced_id, 0 if replaced_id in ran_on else end)
             for folder, replaced_id, end in self._replacements
             if folder in folders
         }

@@ -78,7 +78,8 @@ def opened_archive(
         with logging_to_stderr():
             key = None if encryption_key is None else Key.load(encryption_key)
             key = key and replace(key, allows_unencrypted=allow_unencrypted)
-            yield Archive(open_store(url, StoreOptions(endpoint=store_endpoint, region=store_region)), key)
+            options = StoreOptions(endpoint=store_endpoint, region=store_region)
+            yield session().archive or Archive(open_store(url, options), key)
     except (BackupError, StoreError) as error:
         raise CommandFailedError(str(error)) from None
 

@@ -21,6 +21,7 @@ from kvnode.pb.kv_pb2 import KeyValue
 from kvtools.backup.archive import Archive
 from kvtools.backup.catalog import Point
 from kvtools.backup.generations import check_cluster
+from kvtools.backup.plan import Request, plan_restore
 from kvtools.backup.rollback.plan import WRITES, Mode, Outcome, Step, plan
 from kvtools.backup.rollback.rounds import Rounds, status_of
 from kvtools.backup.rollback.sources import DesiredState, Version, from_archive, from_history
@@ -85,10 +86,16 @@ class Job(ExitStack):
         return sum(self.counts[outcome] for outcome in WRITES)
 
     def read_archive(self, archive: Archive, point: Point, *, allows_other_history: bool) -> DesiredState:
+        listing, cluster_id = archive.listing_of_clusters(), self._link.start.header.cluster_id
+        has_folders = any(history.folder for history in listing.histories)
+        chosen = plan_restore(Request(point, cluster_id=cluster_id if has_folders else None), listing)
+        archive = archive.within(chosen.history.folder)
         with progress("snapshot") as report:
             past = from_archive(
-                archive, point, self._prefix, self._versions, scratch=self._scratch, on_progress=report
+                archive, chosen, self._prefix, self._versions, scratch=self._scratch, on_progress=report
             )
+        if chosen.history.catalog.cluster_id in listing.predecessors(cluster_id):
+            return past
         if mismatch := self._link.run(lambda client: _check_history(client, archive, past)):
             problem = f"{archive.store} can't be verified as a backup of this cluster: {mismatch.text}"
             if not allows_other_history and mismatch.cause is not Cause.UNPROVEN:

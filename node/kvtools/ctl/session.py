@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from kvclient.tls import TlsConfig
     from kvclient.tokens import Credentials
 
+    from kvtools.backup.archive import Archive
     from kvtools.output.printer import Printer
 
 __all__ = [
@@ -73,6 +74,8 @@ class Session:
     insecure_discovery: bool | None = None
     #: "etcdctl" or "etcdutl" if kvctl was called by that name.  It then mimics their output and files.
     etcd_name: str = ""
+    #: If set, commands use this archive, whatever their URL is.
+    archive: "Archive | None" = None
     #: The options as they were before the mounted Secret filled them in.
     _given: "Access | None" = None
 

@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import re
 import struct
 from collections.abc import Iterator
 from pathlib import Path
@@ -59,8 +60,8 @@ def test_a_key_reads_no_unencrypted_backup_but_an_archive_may_begin_to_use_one(b
     assert [backup(*command, key).code for command in (["run"], ["verify"], ["restore", file])] == [0, 0, 0]
 
 
-@pytest.mark.parametrize(("options", "revision"), [((), 2 * 10**9), (("--bump-revision=0",), 2)])
-def test_a_restore_skips_the_revisions_that_clients_may_have_seen(backup, tmp_path, options, revision):
+@pytest.mark.parametrize("options", [(), ("--bump-revision=0",)])
+def test_a_restore_skips_the_revisions_that_clients_may_have_seen(backup, tmp_path, options):
     assert backup("run").code == 0
     member = MemberProcess("restored", tmp_path)
     names = ("data-dir", "name", "initial-cluster", "initial-advertise-peer-urls")
@@ -68,12 +69,22 @@ def test_a_restore_skips_the_revisions_that_clients_may_have_seen(backup, tmp_pa
     try:
         member.restart()
         with Client(member.client_url, timeout_s=DEADLINE_S) as client:
-            assert (client.get("key").value, client.put("next", "1")) == (b"value", revision + 1)
+            assert client.get("key").value == b"value"
+            revision = client.put("next", "1")
+            assert revision == 3 if options else revision > 10**9
             if not options:
                 with pytest.raises(CompactedError), client.watch("key", start_revision=3) as changes:
                     next(iter(changes))
     finally:
         member.kill()
+    # The next restore begins above whatever that cluster has reached, also for several members.
+    several = "--initial-cluster=a=http://a:2380,b=http://b:2380", "--name=a", f"--data-dir={tmp_path / 'a'}"
+    for done in (backup("restore", *several), backup("restore", f"--snapshot-file={tmp_path / 'next.db'}")):
+        assert (
+            int(re.search(r"--bump-revision (\d+) --mark-compacted", done.text + done.error_text)[1])
+            > revision
+        )
+    assert not (tmp_path / "a").exists()
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ from kvnode.storage.keyspace import REVISION_PREFIX, is_seal_key, split_revision
 
 from kvtools.backup.archive import Archive, Progress
 from kvtools.backup.catalog import Point, Window
+from kvtools.backup.plan import Plan
 from kvtools.backup.restoring import replayed
 from kvtools.backup.rollback.spool import ITEM_BYTES, RUN_BYTES, Spool
 
@@ -47,7 +48,7 @@ class DesiredState(NamedTuple):
 
 def from_archive(
     archive: Archive,
-    point: Point,
+    point: Point | Plan,
     prefix: bytes,
     spool: Spool[Version],
     *,
