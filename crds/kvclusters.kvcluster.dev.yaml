@@ -51,13 +51,13 @@ spec:
             - rule: >-
                 !has(oldSelf.spec) || !has(oldSelf.spec.bootstrap) || (has(self.spec) && has(self.spec.bootstrap))
                 || (has(oldSelf.status) && (has(oldSelf.status.clusterID) || (has(oldSelf.status.conditions)
-                && oldSelf.status.conditions.exists(c, c.reason in ['RestoreFailed', 'SnapshotMissing']))))
+                && oldSelf.status.conditions.exists(c, c.reason in ['RestoreFailed', 'SnapshotMissing', 'NewerArchive']))))
               message: "bootstrap can't be changed or removed before the restore has finished or failed: the cluster would begin empty"
             - rule: >-
                 !has(self.spec.bootstrap) || (has(oldSelf.spec.bootstrap) && self.spec.bootstrap == oldSelf.spec.bootstrap)
                 || (has(oldSelf.status) && !has(oldSelf.status.clusterID) && has(oldSelf.status.conditions)
                 && oldSelf.status.conditions.exists(c, c.reason == 'RestoreFailed' || (has(oldSelf.spec.bootstrap)
-                && c.reason in ['SnapshotMissing', 'SecretMissing', 'MountFailed', 'Unschedulable']) || (c.type == 'SpecInvalid'
+                && c.reason in ['SnapshotMissing', 'SecretMissing', 'MountFailed', 'Unschedulable', 'NewerArchive']) || (c.type == 'SpecInvalid'
                 && c.status == 'True' && (!has(oldSelf.status.replicas) || oldSelf.status.replicas == 0))))
               fieldPath: .spec.bootstrap
               message: "bootstrap can't be changed unless the restore has failed: it only matters when the cluster is created"
@@ -92,18 +92,16 @@ spec:
               fieldPath: .spec.grants
               message: "grants need auth.managed or auth.secretName: without a login, everybody gets all keys"
             # `kubectl apply` removes what a manifest leaves out, and the chart kvstore writes `managed: false` for what its values
-            # leave out. With OpenBackup, the operator takes back its own defaults.
+            # leave out.
             - rule: >-
-                oldSelf.?status.?restore.?code.orValue('') == 'OpenBackup'
-                || self.spec.?tls.?allowPlaintext.orValue(false) || self.spec.?tls.?managed.orValue(false)
+                self.spec.?tls.?allowPlaintext.orValue(false) || self.spec.?tls.?managed.orValue(false)
                 || self.spec.?tls.?client.hasValue() || self.spec.?tls.?issuerRef.hasValue()
                 || !(oldSelf.spec.?tls.?managed.orValue(false)
                 || oldSelf.spec.?tls.?client.hasValue() || oldSelf.spec.?tls.?issuerRef.hasValue())
               fieldPath: .spec.tls
               message: "the cluster uses TLS, so keep spec.tls. To turn it off, set tls: {managed: false, allowPlaintext: true}"
             - rule: >-
-                oldSelf.?status.?restore.?code.orValue('') == 'OpenBackup'
-                || !has(oldSelf.spec.auth) || !has(oldSelf.spec.auth.managed) || !oldSelf.spec.auth.managed || (has(self.spec.auth)
+                !has(oldSelf.spec.auth) || !has(oldSelf.spec.auth.managed) || !oldSelf.spec.auth.managed || (has(self.spec.auth)
                 && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
               fieldPath: .spec.auth
               message: >-
@@ -2334,7 +2332,7 @@ spec:
                     savedArchive: {type: string, description: The archive that ends with the state before a restore in place.}
                     savedRevision: {type: integer, format: int64, description: The revision of that state.}
                     error: {type: string, description: Why the restore has failed or was refused.}
-                    code: {type: string, description: "For some errors: NeedsAuth, OpenBackup or HasData."}
+                    code: {type: string, description: "For some errors: NeedsAuth, StillWritten or HasData."}
                 follow:
                   type: object
                   required: [phase]

@@ -461,11 +461,12 @@ def test_kubectl_get_prints_the_columns_that_the_readme_shows(api_server: ApiSer
 
 
 @pytest.mark.outside
-def test_the_operator_may_take_its_defaults_back_for_an_open_backup(api_server: ApiServer) -> None:
-    body = cluster({"tls": {"managed": True}, "auth": {"managed": True}})
+def test_a_restore_that_a_newer_archive_holds_back_can_be_removed(api_server: ApiServer) -> None:
+    body = cluster({"bootstrap": {"restore": {"snapshotRef": {"name": "old"}}}})
     assert api_server.request("POST", CLUSTERS, body)[0] == 201
     path = f"{CLUSTERS}/{body['metadata']['name']}"
-    for code, answer in (("NoSpace", 422), ("OpenBackup", 200)):
-        status = {"restore": {"phase": "Failed", "code": code}}
+    for reason, answer in (("Restoring", 422), ("NewerArchive", 200)):
+        ready = {"type": "Ready", "status": "False", "reason": reason, "message": ""}
+        status = {"conditions": [ready | {"lastTransitionTime": "2026-01-01T00:00:00Z"}]}
         assert api_server.request("PATCH", f"{path}/status", {"status": status}, MERGE)[0] == 200
-        assert api_server.request("PATCH", path, {"spec": {"tls": None, "auth": None}}, MERGE)[0] == answer
+        assert api_server.request("PATCH", path, {"spec": {"bootstrap": None}}, MERGE)[0] == answer

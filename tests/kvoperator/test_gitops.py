@@ -36,7 +36,7 @@ def volumes(world: World) -> set[str]:
 
 
 async def create_again(git: GitController) -> None:
-    """Prune the KVCluster, apply it again, and adopt its volumes."""
+    """Prune the KVCluster, and apply it again."""
     world, old = git.world, the_cluster(git.world)
     world.kube.remove(CLUSTERS, old)
     await turns(world, 10)
@@ -45,7 +45,6 @@ async def create_again(git: GitController) -> None:
         CLUSTERS, {key: old[key] for key in ("apiVersion", "kind", "spec")} | {"metadata": metadata}
     )
     git.sync()
-    advice.run(world, (await advice.await_advice(world, "ForeignVolume"))[0])
     await world.settle()
 
 

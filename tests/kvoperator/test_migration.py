@@ -30,7 +30,9 @@ def objects(world, *, besides=()):
 
 
 def pods(world):
-    return {key: obj["metadata"]["uid"] for key, obj in objects(world).items() if key[0] == PODS.plural}
+    """Without the archiver's, which each upgrade of the operator replaces."""
+    members = (key for key in objects(world) if key[0] == PODS.plural and "archiver" not in key[2])
+    return {key: world.kube._objects[key]["metadata"]["uid"] for key in members}
 
 
 def events(world, key, value):
@@ -62,7 +64,11 @@ async def test_a_production_cluster_is_taken_over_whole():
     }
     for key, obj in before.items():
         if key[0] == "persistentvolumeclaims" and key[2].startswith("data-demo-"):
-            obj["metadata"]["annotations"]["kvcluster.dev/protection"] = "auth,tls"
+            obj["metadata"]["annotations"]["kvcluster.dev/protection"] = "auth,managed,tls"
+            obj["metadata"]["annotations"]["kvcluster.dev/claim-uid"] = obj["metadata"]["uid"]
+        if key[2].startswith("demo-archiver") and key[0] in ("pods", "statefulsets"):
+            assert "--protection=auth managed tls" in str(after[key])
+            continue
         if key[0] == "statefulsets" and key[2] in ("demo", "demo-reader"):
             # Members get the variable at their next restart.
             variables = after[key]["spec"]["template"]["spec"]["containers"][0]["env"]

@@ -109,7 +109,7 @@ def claim(ordinal: int, **fields: Any) -> ObservedClaim:
         "member_id": member_id(ordinal),
         "cluster_id": CLUSTER_ID,
     }
-    return ObservedClaim(**{**defaults, **fields})
+    return ObservedClaim(**{"is_original": True, **defaults, **fields})
 
 
 def member(ordinal: int, *, is_learner: bool = False, has_started: bool = True) -> MemberView:

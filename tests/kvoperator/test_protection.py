@@ -5,8 +5,10 @@ import json
 import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, STATEFUL_SETS
 from kvoperator.model import names
-from kvoperator.model.restore import ACCESS, Access, Failure
+from kvoperator.model.restore import ACCESS, Access
 from kvoperator.model.users import AWAITS_LOGIN_VARIABLE
+from kvtest.operator import advice
+from kvtest.operator.accounts import set_secret
 from kvtest.operator.mistakes import annotate, pod_uids, settled, the_cluster, turns
 from kvtest.operator.restores import RestoringWorld
 from kvtest.operator.world import NAME, NAMESPACE, World
@@ -46,8 +48,6 @@ async def recreate(world, pause_s=40):
     world.kube.put(
         CLUSTERS, {"apiVersion": live["apiVersion"], "kind": live["kind"], "metadata": metadata, "spec": spec}
     )
-    await turns(world, 3)
-    assert world.condition("Ready")["reason"] == "ForeignVolume"
 
 
 @pytest.mark.parametrize(
@@ -100,8 +100,8 @@ async def test_adopted_volumes_keep_their_protection(spec):
         world.kube.find(SECRETS, NAMESPACE, f"{NAME}-client-ca"),
     )
     await recreate(world)
-    annotate(world, names.ANNOTATION_ADOPT_VOLUMES, cluster_id)
     await world.settle()
+    assert world.status()["clusterID"] == cluster_id
     assert (choices(world), world.accounts.is_enabled) == (spec, "auth" in spec)
     assert schemes(world) == {"https" if "tls" in spec else "http"}
     if authority:
@@ -151,10 +151,13 @@ async def test_members_admit_the_operator_while_an_open_standby_gets_tls():
 async def test_a_cluster_that_gives_up_open_volumes_is_new():
     world = await settled()
     await recreate(world)
+    world.change_spec({"paused": True})
+    await turns(world, 3)
     assert choices(world) == {}
     world.cluster = None
     for claim in world.kube.all(CLAIMS, NAMESPACE):
         await world.kube.delete(CLAIMS, NAMESPACE, claim["metadata"]["name"], uid=claim["metadata"]["uid"])
+    world.change_spec({"paused": False})
     await turns(world, 10)
     assert (choices(world), schemes(world)) == (SECURE, {"https"})
 
@@ -168,50 +171,61 @@ def access_of_restore(world):
     return next(one["value"] for one in pod["spec"]["initContainers"][0]["env"] if one["name"] == ACCESS)
 
 
+OPEN_ARCHIVE = {"chosen": "1001", "protection": ""}
+
+
 @pytest.mark.parametrize(
-    ("spec", "access"),
+    ("spec", "wanted", "access"),
     [
-        ({"backup": {"continuous": True, "autoRestore": True, "target": TARGET}}, Access.MANAGED_UNLESS_OPEN),
-        ({"bootstrap": {"restore": {"archive": TARGET}}}, Access.MANAGED_UNLESS_OPEN),
-        (restoring(f"{NAMESPACE}/{NAME}/1001"), Access.MANAGED_UNLESS_OPEN),
-        (restoring("other/demo"), Access.MANAGED),
-        (restoring(f"{NAMESPACE}/{NAME}2"), Access.MANAGED),
-        ({"bootstrap": {"restore": {"archive": TARGET}}, "auth": MANAGED}, Access.MANAGED),
+        ({"backup": {"continuous": True, "autoRestore": True, "target": TARGET}}, {}, Access.NONE),
+        ({"bootstrap": {"restore": {"archive": TARGET}}}, {}, Access.NONE),
+        (restoring(f"{NAMESPACE}/{NAME}/1001"), {}, Access.NONE),
+        (restoring("other/demo"), SECURE, Access.MANAGED),
+        (restoring(f"{NAMESPACE}/{NAME}2"), SECURE, Access.MANAGED),
+        ({"bootstrap": {"restore": {"archive": TARGET}}, "auth": MANAGED}, {"auth": MANAGED}, Access.MANAGED),
     ],
     ids=["autoRestore", "own archive", "by ID", "copy", "similar name", "chosen"],
 )
-async def test_only_defaults_yield_to_the_clusters_own_open_backup(spec, access):
+async def test_only_defaults_yield_to_the_clusters_own_open_backup(spec, wanted, access):
     world = new_world(RestoringWorld, **spec)
-    world.agent_error = "not yet"
-    await turns(world, 10)
-    assert (choices(world), access_of_restore(world)) == (SECURE, access)
+    world.agent_error, world.archiver.finding = "not yet", OPEN_ARCHIVE
+    await turns(world, 25)
+    assert (choices(world), access_of_restore(world)) == (wanted, access)
 
 
-async def test_a_restored_open_cluster_stays_open():
+async def test_nothing_is_decided_while_the_survey_fails():
     world = new_world(RestoringWorld, bootstrap={"restore": {"archive": TARGET}})
-    world.agent_error, world.agent_code = "the backup has no login", Failure.OPEN_BACKUP
-    await turns(world, 30)
-    assert (access_of_restore(world), world.processes) == (Access.NONE, {})
-    world.agent_error = ""
+    world.archiver.finding = {"error": "the latest state is ambiguous"}
+    await turns(world, 20)
+    assert (choices(world), pod_uids(world), world.condition("Ready")["reason"]) == (
+        {},
+        set(),
+        "RestoreFailed",
+    )
+    assert "ambiguous" in world.condition("Ready")["message"]
+    world.archiver.finding = OPEN_ARCHIVE
     await world.settle()
     assert (choices(world), schemes(world), world.accounts.is_enabled) == ({}, {"http"}, False)
     assert world.condition("Ready")["reason"] == "Open"
 
 
 @pytest.mark.parametrize("tls", [MANAGED, {"managed": False}], ids=str)
-async def test_a_restored_cluster_that_has_chosen_only_its_tls_gets_no_login(tls):
-    world = new_world(RestoringWorld, tls=tls, **restoring(f"{NAMESPACE}/{NAME}"))
-    world.agent_error, world.agent_code = "the backup has no login", Failure.OPEN_BACKUP
-    await turns(world, 30)
-    world.agent_error = ""
+async def test_a_cluster_is_open_if_its_members_say_so_whatever_the_spec_names(tls):
+    world = await settled(1)
+    set_secret(world, "mine", {"username": "root", "password": "unused"})
+    world.change_spec({"tls": tls, "auth": {"secretName": "mine"}})
     await world.settle()
-    assert (choices(world), world.accounts.is_enabled) == ({"tls": tls}, False)
+    assert world.condition("Ready")["reason"] == "Open"
+    advice.run(world, advice.remedies(world)[0])
+    await world.settle()
+    assert (world.accounts.is_enabled, world.condition("Ready")["reason"] == "Open") == (True, False)
 
 
 async def test_a_restore_that_is_corrected_to_another_clusters_archive_makes_no_open_copy():
     world = new_world(RestoringWorld, **restoring(f"{NAMESPACE}/{NAME}"))
-    world.agent_error = "there is no archive"
-    await turns(world, 10)
+    world.agent_error, world.archiver.finding = "a file is missing", OPEN_ARCHIVE
+    await turns(world, 25)
+    assert (choices(world), access_of_restore(world)) == ({}, Access.NONE)
     world.change_spec(restoring("other/demo"))
     await turns(world, 30)
     assert (choices(world), access_of_restore(world)) == (SECURE, Access.MANAGED)

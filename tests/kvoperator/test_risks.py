@@ -205,7 +205,7 @@ async def test_the_site_notices_a_status_that_flatters() -> None:
 async def test_after_a_lost_namespace_all_is_good_only_with_the_newest_data(drill: Any, reason: str) -> None:
     world = await site()
     await drill(world)
-    assert row(world) == f"{reason} Zone <30s"
+    assert row(world) == ("AllGood Zone <30s" if reason == "AllGood" else f"{reason} Unknown Unknown")
 
 
 async def test_members_behind_a_closed_service_do_not_serve() -> None:

@@ -34,9 +34,11 @@ class AuthCalls:
         """Turn authentication off.  Users and roles are kept."""
         return await self._connections.unary(methods.AUTH_DISABLE, rpc_pb2.AuthDisableRequest())
 
-    async def status(self) -> rpc_pb2.AuthStatusResponse:
+    async def status(self, *, endpoint: str | None = None) -> rpc_pb2.AuthStatusResponse:
         """Return whether authentication is on, and the revision of users and roles."""
-        return await self._connections.unary(methods.AUTH_STATUS, rpc_pb2.AuthStatusRequest())
+        return await self._connections.unary(
+            methods.AUTH_STATUS, rpc_pb2.AuthStatusRequest(), endpoint=endpoint
+        )
 
     async def authenticate(self, user: str, password: str) -> str:
         """Return a token for use by other programs.  The client gets its own tokens automatically.

@@ -42,15 +42,19 @@ def admit_operator(data_dir: Path, access: Access, login: Credentials | None) ->
     """Make sure that the operator can log in to the restored data.
 
     With managed authentication, set root's password and turn authentication on. Otherwise change nothing, and
-    raise AgentError if the data would lock the operator out.
+    raise AgentError if the data would lock the operator out, or lacks the login that the spec names.
     """
     with _users_in(data_dir) as (users, batch):
-        if access is Access.MANAGED_UNLESS_OPEN and not users.is_enabled:
-            raise AgentError("the backup has no login; it will be restored without one", Failure.OPEN_BACKUP)
-        if access in (Access.MANAGED, Access.MANAGED_UNLESS_OPEN):
+        if access is Access.MANAGED:
             if login is None or not login.password:
                 raise AgentError("the Secret with root's password is missing; see AuthenticationReady")
             users.replace(_with_root(users, login.password), batch)
+        elif access is Access.LOGIN and not users.is_enabled:
+            raise AgentError(
+                "the backup has no login, so it would admit everybody despite spec.auth.secretName. Set "
+                "spec.auth.managed to true, which gives root the password in that Secret",
+                Failure.NEEDS_AUTH,
+            )
         elif users.is_enabled and not (login and _is_root(users.user(login.user), login.password)):
             problem = "spec.auth is not set"
             if access is Access.LOGIN:

@@ -30,7 +30,7 @@ from kvtools.changes.threads import in_thread, until_one_fails
 from kvtools.stores import Key, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
-from kvoperator.agent.survey import ArchiveScanner
+from kvoperator.agent.scanner import ArchiveScanner
 from kvoperator.agent.takeovers import record_takeover
 from kvoperator.model.backup_status import PROOF_JOB, ArchiverReport
 
@@ -71,6 +71,7 @@ class ArchiverService:
         request_file: Path,
         proven_ms: int = 0,
         ignored: Collection[str] = (),
+        protection: Collection[str] | None = None,
     ) -> None:
         self._client = client
         self._cluster_id = cluster_id
@@ -84,7 +85,7 @@ class ArchiverService:
         self._archiver: Archiver | None = None
         self._location = self._request = self._start_error = ""
         self._started_ms = now_ms()
-        self._scanner = ArchiveScanner(client, cluster_id, target, options, ignored)
+        self._scanner = ArchiveScanner(client, cluster_id, target, options, ignored, protection)
         self._failing_since_s: dict[str, float] = {}
         self._window_cache: tuple[Catalog, ArchiverReport, int | None] | None = None
         """A cache: the last catalog, its `_window`, and its count of gaps (None if a restore would fail)."""
@@ -133,7 +134,7 @@ class ArchiverService:
         archiver.status.proven_ms, self._proven_ms = self._proven_ms, 0
         jobs = [archiver.run(), self._poll_snapshot_requests(archiver), self._scanner.run(archiver.status)]
         jobs.append(self._scanner.watch_standbys())
-        jobs.append(record_takeover(self._client, self._scanner.marks))
+        jobs.append(record_takeover(self._client, self._cluster_id, self._scanner.marks))
         await until_one_fails(*jobs)
 
     async def _prepare(self) -> str:
@@ -168,6 +169,15 @@ class ArchiverService:
             now_s = time.monotonic()
             self._failing_since_s = {job: known.get(job, now_s) for job in self._errors()}
             await asyncio.sleep(_POLL_S)
+
+    def _with_predecessors(self, window: ArchiverReport) -> ArchiverReport:
+        """Begin the range with the earliest backup of the clusters that this one continues."""
+        has_key = self._key is not None
+        usable = (file for file in self._scanner.earlier_snapshots if file.name.endswith(".age") == has_key)
+        first = min(usable, key=lambda file: file.time_ms, default=None)
+        if first is None or first.time_ms >= window.earliest_ms:
+            return window
+        return replace(window, earliest_ms=first.time_ms, earliest_revision=first.revision)
 
     def report(self) -> ArchiverReport:
         now_s = time.monotonic()
@@ -205,6 +215,8 @@ class ArchiverService:
                 latest_revision=max(window.latest_revision, status.revision if is_gapless else 0),
                 due_ms=self._settings.schedule.due_ms(newest.time_ms),
             )
+        if window.snapshots:
+            window = self._with_predecessors(window)
         synced_ms = catalog.synced_ms(window.latest_ms)
         lag_ms = status.clock.now_ms() - synced_ms if window.snapshots else now_ms() - self._started_ms
         return replace(
@@ -218,6 +230,7 @@ class ArchiverService:
             refusal=status.refusal[:_MAX_ERROR_LENGTH] if catalog.snapshots else "",
             request=self._request if window.snapshots else "",
             other_archives=scan_report.other_archives,
+            concurrent=scan_report.concurrent,
             is_restored=scan_report.is_restored,
             predecessors=scan_report.predecessors,
             successors=scan_report.successors,

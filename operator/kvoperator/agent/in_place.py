@@ -22,7 +22,7 @@ from kvtools.stores import Store
 
 from kvoperator.agent.access import replace_users
 from kvoperator.agent.errors import AgentError
-from kvoperator.agent.restore import RestoreArguments, create_directory, restore_plan
+from kvoperator.agent.restore import RestoreArguments, create_directory, mark_replaced, restore_plan
 from kvoperator.model.restore import Failure
 
 __all__ = ["prepare", "require_empty", "restore_beside_data", "swap"]
@@ -62,7 +62,7 @@ def require_empty(data_dir: Path, member: str) -> None:
         raise AgentError(f"the volume of {member} has data", Failure.HAS_DATA)
 
 
-def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict[str, object]:
+def prepare(store: Store, request: Request, arguments: RestoreArguments, quiet_s: float) -> dict[str, object]:
     """Restore the requested point beside the data, and save the current state in the archive.
 
     The restored data gets the current users, unless the request allows the backup's users.
@@ -85,10 +85,12 @@ def prepare(store: Store, request: Request, arguments: RestoreArguments) -> dict
             plan = plan_restore(
                 replace(request, point=restore_point, present_revision=header.revision), archives.listing
             )
+            archives.require_stopped(plan.history, cluster_id, quiet_s)
             result = restore_plan(plan, archives, staging, arguments)
             if keeps_users:
                 replace_users(staging, state.auth)
             saved = archives.save(state.applier, header)
+        mark_replaced(archives, plan, result)
         archives.mark_replaced(cluster_id, str(result["clusterID"]), header.revision)
         return {**result, "savedArchive": saved, "savedRevision": header.revision}
 

@@ -4,7 +4,7 @@ import time
 from typing import Final
 
 from kvtools.backup.plan import Request, plan_restore
-from kvtools.backup.succession import Archives
+from kvtools.backup.succession import Archives, StillWrittenError
 from kvtools.changes.errors import BackupError
 from kvtools.stores import Key, Store
 
@@ -15,7 +15,7 @@ _MAX_WAIT_S: Final = 35.0
 _POLL_S: Final = 2.0
 
 
-def preview(store: Store, request: Request, key: Key | None) -> dict[str, object]:
+def preview(store: Store, request: Request, key: Key | None, quiet_s: float) -> dict[str, object]:
     """Return the name of the archive that has the requested point, or why a restore would be refused.
 
     If the point is past the end of an archive that is still growing, wait for the archiver to reach it.
@@ -42,5 +42,9 @@ def preview(store: Store, request: Request, key: Key | None) -> dict[str, object
             archive = archives.archive(plan.history.folder).generation(plan.history.catalog.generation)
             if problem := archive.problem_of(plan.window.snapshot, tries_key=True):
                 return {"refusal": problem}
+            try:
+                archives.require_stopped(plan.history, request.cluster_id or 0, quiet_s)
+            except StillWrittenError as error:
+                return {"refusal": str(error)}
             return {"archive": plan.history.name, "warnings": plan.warnings}
         time.sleep(_POLL_S)

@@ -5,7 +5,7 @@ writes. The standby's KVCluster shows the promotion, but may be lost together wi
 standby's archiver (its backup pod) also writes a marker to the store, and a restore checks for markers.
 
 A standby knows its source's cluster ID, but not its backup folder. The marker is therefore the empty file
-``_takeovers/SOURCEID/NAMESPACE/NAME``, next to the namespaces' folders. NAMESPACE/NAME is the standby's.
+``_takeovers/SOURCEID/NAMESPACE/NAME.STANDBYID``, next to the namespaces' folders.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ from kvtools.stores import DeniedError, StoreError, StoreOptions, open_store
 
 from kvoperator.agent.errors import AgentError
 from kvoperator.model.names import ANNOTATION_IGNORED_STANDBYS
-from kvoperator.model.standbys import source_digest
+from kvoperator.model.standbys import not_ignored, source_digest
 
 __all__ = ["Standbys", "TakeoverMarks", "record_takeover"]
 
 logger = logging.getLogger(__name__)
 
 _FOLDER: Final = "_takeovers"
-_MARK: Final = re.compile(rf"{_FOLDER}/([0-9a-f]+)/([^/]+/[^/]+)")
+_MARK: Final = re.compile(rf"{_FOLDER}/([0-9a-f]+)/([^/]+/[^/.]+)(?:\.([0-9a-f]+))?")
 _POLL_S: Final = 1.0
 _IDLE_S: Final = 60.0
 
@@ -45,26 +45,27 @@ class TakeoverMarks:
         root, self._own_name = found.groups() if found else ("", "")
         self._open = partial(open_store, root, options)
 
-    def add(self, source_id: int) -> None:
-        name = f"{_FOLDER}/{source_id:x}/{self._own_name}"
+    def add(self, source_id: int, own_id: int) -> None:
+        name = f"{_FOLDER}/{source_id:x}/{self._own_name}.{own_id:x}"
         # A locked bucket may refuse overwrites.
         if self._own_name and not (store := self._open()).exists(name):
             store.put(name, b"")
 
     def standbys_of(self, cluster_ids: Collection[int]) -> list[str]:
-        """Return NAMESPACE/NAME of the standbys that have replaced these clusters.
-
-        A standby with this cluster's own name is left out: its archive is in the cluster's folder.
-        """
+        """Return the other clusters that have replaced these as standbys, in the order of their markers."""
         try:
-            marks = (
-                [_MARK.fullmatch(file.name) for file in self._open().scan(_FOLDER)] if self._own_name else []
+            files = (
+                sorted(self._open().scan(_FOLDER), key=lambda file: file.modified) if self._own_name else []
             )
         except DeniedError:  # the credentials are only for the cluster's own folder
             return []
-        return sorted(
-            {mark[2] for mark in marks if mark and int(mark[1], 16) in cluster_ids} - {self._own_name}
+        standbys = (
+            f"{mark[2]}@{mark[3]}" if mark[3] else mark[2]
+            for mark in map(_MARK.fullmatch, (file.name for file in files))
+            if mark and int(mark[1], 16) in cluster_ids and int(mark[3] or "0", 16) not in cluster_ids
         )
+        # A marker of 0.11.0 has no ID, so one with this cluster's name may be its own.
+        return [standby for standby in dict.fromkeys(standbys) if standby != self._own_name]
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +78,7 @@ class Standbys:
     """Digests of the cluster IDs that promoted standbys have replaced, as far as the operator sees them."""
 
     def require_no_takeover(self, cluster_ids: Collection[int]) -> None:
-        standbys = [name for name in self.marks.standbys_of(cluster_ids) if name not in self.ignored] or [
+        standbys = not_ignored(self.marks.standbys_of(cluster_ids), self.ignored) or [
             f"with status.follow.sourceClusterID {cluster_id:x}"
             for cluster_id in sorted(cluster_ids)
             if source_digest(cluster_id) in self.source_digests
@@ -85,11 +86,12 @@ class Standbys:
         if standbys:
             raise AgentError(
                 f"the standby {', '.join(standbys)} has taken over, so both would take writes. To restore "
-                f"anyway, add its NAMESPACE/NAME to this KVCluster's annotation {ANNOTATION_IGNORED_STANDBYS}"
+                f"anyway, add its NAMESPACE/NAME@ID to this KVCluster's annotation "
+                f"{ANNOTATION_IGNORED_STANDBYS}"
             )
 
 
-async def record_takeover(client: Client, marks: TakeoverMarks) -> None:
+async def record_takeover(client: Client, own_id: int, marks: TakeoverMarks) -> None:
     """Write the marker once this cluster, a standby, is promoted. Runs until cancelled."""
     while True:
         pause_s = _POLL_S
@@ -100,7 +102,7 @@ async def record_takeover(client: Client, marks: TakeoverMarks) -> None:
                 # SWITCHED means promoted. Add the marker on every poll, because a lifecycle rule of the
                 # bucket may have deleted it.
                 if state.phase == FollowState.SWITCHED:
-                    await in_thread(partial(marks.add, state.source_id))
+                    await in_thread(partial(marks.add, state.source_id, own_id))
                 pause_s = _POLL_S if is_standby else _IDLE_S
             except StoreError as error:
                 logger.warning("can't record for autoRestore whether the cluster is promoted: %s", error)

@@ -300,6 +300,7 @@ def _error(method: str, path: str, status: int, text: str) -> KubeError:
         return KubeNotFoundError(message, code=status)
     if status == 409:
         return KubeConflictError(message, code=status)
-    if status in (400, 401, 403, 405, 413, 415, 422):
+    # The check of owner references needs some seconds to learn of a new CRD.
+    if status in (400, 401, 403, 405, 413, 415, 422) and "cannot find RESTMapping" not in message:
         return KubeRefusedError(message, code=status)
     return KubeUnavailableError(message, code=status)

@@ -380,6 +380,9 @@ class MemberClient:
             listed = await client.cluster.list_members(endpoint=endpoint)
             if len(listed.members) > _MAX_MEMBERS:
                 return _Answer(status=status, problem=f"{endpoint} lists more than {_MAX_MEMBERS} members")
+            if status.leader_id == status.member_id:
+                auth = await client.auth.status(endpoint=endpoint)
+                status = replace(status, has_login=auth.enabled)
             return _Answer(status=replace(status, is_linearizable=True), membership=_membership(listed))
         except KvClientError as error:
             logger.debug("member did not answer", extra={"endpoint": endpoint, "error": str(error)})

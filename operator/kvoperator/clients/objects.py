@@ -139,6 +139,7 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
     labels, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
     member_id = parse_id(annotations.get(names.ANNOTATION_MEMBER_ID))
     cluster_id = parse_id(annotations.get(names.ANNOTATION_CLUSTER_ID))
+    marked_uid = annotations.get(names.ANNOTATION_CLAIM_UID)
     spec = claim.get("spec") or {}
     requests = (spec.get("resources") or {}).get("requests") or {}
     capacity = status.get("capacity") or {}
@@ -166,11 +167,12 @@ def claim_from(cluster: str, claim: Mapping[str, Any]) -> ObservedClaim | None:
         member_id=MemberId(member_id) if member_id is not None else None,
         cluster_id=ClusterId(cluster_id) if cluster_id is not None else None,
         forced_member=annotations.get(names.ANNOTATION_FORCED_MEMBER, ""),
-        protection=frozenset({"auth", "tls"}).intersection(
+        protection=frozenset(names.PROTECTIONS).intersection(
             annotations.get(names.ANNOTATION_PROTECTION, "").split(",")
         ),
         has_followed=ANNOTATION_HAS_FOLLOWED in annotations,
         home=annotations.get(names.ANNOTATION_HOME),
+        is_original=marked_uid == metadata["uid"] if marked_uid else None,
         restore=restore.parse_progress(annotations.get(names.ANNOTATION_RESTORE)),
         cluster_name=labels.get(names.LABEL_CLUSTER),
     )

@@ -36,6 +36,7 @@ from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.metadata import is_deleted, update_metadata, write_protection
 from kvoperator.cluster.migration import migrate_cluster
 from kvoperator.cluster.observe import observe, observe_access, observe_objects
+from kvoperator.cluster.observe_beginning import with_leftovers, with_survey
 from kvoperator.cluster.observe_storage import with_storage_room, with_trial
 from kvoperator.cluster.plan.answers import ignored_requests
 from kvoperator.cluster.plan.changes import Change, Proposal, change_of
@@ -215,10 +216,12 @@ class _Pass:
             observed,
             operator_namespace=tools.operator_namespace,
             certificates=certificates,
-            takeovers=takeovers_among(tools.cache.everywhere(CLUSTERS), cluster),
+            promotions=takeovers_among(tools.cache.everywhere(CLUSTERS), observed.uid),
         )
         observed = await tools.zones.add_to(observed, tools.kube, now_s)
         observed = await with_cordons(observed, tools.kube)
+        observed = await with_leftovers(tools.cache, observed, now_s)
+        observed = await with_survey(tools, observed, spec)
         observed = await with_trial(tools, observed, spec)
         observed = await with_storage_room(tools.kube, observed)
         observed = await self._history.warnings.add_to(

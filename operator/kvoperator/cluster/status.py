@@ -18,6 +18,7 @@ from kvoperator.model.conditions import (
     parse_conditions,
 )
 from kvoperator.model.edits import edit_fields
+from kvoperator.model.restore import Phase
 from kvoperator.model.risk import STATUS_REFRESH_S, unchecked
 from kvoperator.model.status import ClusterStatus, from_timestamp, to_timestamp
 
@@ -55,6 +56,11 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
     await _patch_status(tools, cluster, patch)
     for event in _condition_events(before, status):
         await tools.events.post(cluster, event)
+    if (patch.get("restore") or {}).get("phase") == Phase.RESTORED:
+        message = (
+            f"the cluster has the restored data, at revision {status.sections['restore'].get('revision')}"
+        )
+        await tools.events.post(cluster, Event(reason="Restored", message=message))
     if status.why_empty:
         message = f"autoRestore has restored nothing: {status.why_empty}"
         await tools.events.post(cluster, Event(reason="NoArchiveFound", message=message))

@@ -32,6 +32,7 @@ from kvoperator.manifests.metadata import (
     with_common,
 )
 from kvoperator.manifests.network import mesh_rules, operator_pods
+from kvoperator.manifests.restore import ignore_flags
 from kvoperator.model import names
 from kvoperator.model.backup import (
     ARCHIVER_CONTAINER,
@@ -156,6 +157,7 @@ class Archiver:
             f"--target={storage.location}",
             *storage.args,
             *_backup_flags(self.backup),
+            f"--protection={' '.join(sorted(spec.protection))}",
             f"--request-file={_REQUEST_MOUNT}/request",
             f"--scratch={_SCRATCH_MOUNT}",
         ]
@@ -225,5 +227,5 @@ def _backup_flags(backup: BackupSpec) -> list[str]:
     return [
         *(f"--{name}={value}" for name, value in values.items() if value is not None),
         *(name for name, is_on in switches.items() if is_on),
-        *(f"--ignore={name}" for name in backup.ignored_archives),
+        *ignore_flags(backup),
     ]

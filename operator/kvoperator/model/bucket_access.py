@@ -5,11 +5,18 @@ pod itself comes first.
 """
 
 from kvoperator.model.identity import Identity
-from kvoperator.model.places import S3Object, VolumeFile, read_folder
+from kvoperator.model.places import S3Object, VolumeFile, below, read_folder
 from kvoperator.model.reading import Reader, SpecError
 from kvoperator.model.spec import ClusterSpec
 
-__all__ = ["borrows_backup_identity", "members_identity", "restore_identity", "snapshot_identity"]
+__all__ = [
+    "backup_identity",
+    "borrows_backup_identity",
+    "continued_archive",
+    "members_identity",
+    "restore_identity",
+    "snapshot_identity",
+]
 
 _Place = S3Object | VolumeFile
 
@@ -17,6 +24,22 @@ _Place = S3Object | VolumeFile
 def members_identity(spec: ClusterSpec) -> Identity:
     """The account that the user has given the members, if any."""
     return Identity(spec.pod.extras.service_account if spec.pod.extras else None)
+
+
+def backup_identity(spec: ClusterSpec) -> Identity:
+    """The archiver's."""
+    return _archiver_identity(spec, spec.backup.target) if spec.backup else Identity()
+
+
+def continued_archive(spec: ClusterSpec, own_folder: str) -> str | None:
+    """If `bootstrap.restore` reads from where the cluster's own backups go: the path below that folder."""
+    if spec.backup is None or spec.restore is None or (archive := spec.restore.archive) is None:
+        return None
+    folder, source = (
+        below(spec.backup.target, own_folder),
+        below(archive.target, archive.folder or own_folder),
+    )
+    return _path(source).removeprefix(_path(folder)).strip("/") if _contains(folder, source) else None
 
 
 def restore_identity(spec: ClusterSpec, source: _Place, own: Identity) -> Identity:

@@ -70,7 +70,7 @@ ANNOTATION_BACKUP_NOW: Final = f"{GROUP}/backup-now"
 
 # Lasting settings that you make
 ANNOTATION_IGNORED_STANDBYS: Final = f"{GROUP}/ignored-standbys"
-"""On a source: NAMESPACE/NAME of promoted standbys that don't replace it, separated by commas."""
+"""On a source: NAMESPACE/NAME@CLUSTERID of standbys that don't replace it, separated by commas."""
 ANNOTATION_BACKUP_OUTLIVES: Final = f"{GROUP}/backup-outlives-namespace"
 """On a KVCluster: `true` says that the volume with its backups outlives the namespace."""
 ALLOW_SNAPSHOTS: Final = f"{GROUP}/allow-snapshots"
@@ -91,8 +91,8 @@ ANNOTATION_DEFAULT_IMAGE: Final = f"{GROUP}/default-image"
 """The operator's default image when the cluster was created."""
 ANNOTATION_ANSWERED: Final = f"{GROUP}/answered"
 """The requests that it has answered, so that each acts once. PVCs have it too."""
-ANNOTATION_MAY_STAY_OPEN: Final = f"{GROUP}/may-stay-open"
-"""While a cluster restores its own archive: the cluster's uid, and the spec's sections that were added."""
+ANNOTATION_SURVEY: Final = f"{GROUP}/survey"
+"""Until it is bootstrapped: what a Job has found in its backups' folder. Remove it to look again."""
 
 # What the operator keeps on every object
 ANNOTATION_COMMON_METADATA: Final = f"{GROUP}/common-metadata"
@@ -107,12 +107,16 @@ ANNOTATION_MEMBER_ID: Final = f"{GROUP}/member-id"
 """The member whose data it holds, as reported by that member."""
 ANNOTATION_HOME: Final = f"{GROUP}/home"
 """A hash of the namespace and cluster name in its data's addresses. A copied KVCluster may have it too."""
+ANNOTATION_CLAIM_UID: Final = f"{GROUP}/claim-uid"
+"""The PVC's own uid. A PVC that a backup tool has restored has another."""
 ANNOTATION_FORCED_MEMBER: Final = f"{GROUP}/forced-member"
 """During a recovery, on the abandoned PVCs and on the StatefulSet: the chosen member."""
 ANNOTATION_PROTECTION: Final = f"{GROUP}/protection"
-"""Which of `spec.auth` and `spec.tls` its cluster uses, with commas between them."""
+"""Which of `auth`, `managed` (for `auth.managed`) and `tls` its cluster uses, with commas between them."""
 ANNOTATION_HAS_FOLLOWED: Final = f"{GROUP}/has-followed"
 """Its cluster is or was a standby. Only the members know which."""
+
+PROTECTIONS: Final = ("auth", "managed", "tls")
 
 # What the operator keeps on pods
 LABEL_CLUSTER: Final = f"{GROUP}/cluster"

@@ -15,6 +15,7 @@ __all__ = [
     "ACCESS",
     "BEGINS_EMPTY",
     "DISCARD_CONTAINER",
+    "FINAL_FAILURES",
     "HOLD_CONTAINER",
     "INIT_CONTAINERS",
     "RESTORE_CONTAINER",
@@ -50,8 +51,6 @@ class Access(StrEnum):
     """How the operator will authenticate to the restored cluster. Unset if it uses only a certificate."""
 
     MANAGED = "managed"
-    MANAGED_UNLESS_OPEN = "managed-unless-open"
-    """Like MANAGED, but data without a login is refused, and not locked."""
     LOGIN = "login"
     NONE = "none"
 
@@ -60,9 +59,13 @@ class Failure(StrEnum):
     """The agent's error codes that the operator or the plugin acts on."""
 
     NEEDS_AUTH = "NeedsAuth"
-    OPEN_BACKUP = "OpenBackup"
+    STILL_WRITTEN = "StillWritten"
     HAS_DATA = "HasData"
     NO_SPACE = "NoSpace"
+
+
+FINAL_FAILURES: Final = (Failure.HAS_DATA, Failure.STILL_WRITTEN)
+"""After these, an automatic restore is not tried again."""
 
 
 class Phase(StrEnum):

@@ -60,6 +60,10 @@ class _Plugin(LazyGroup):
             command = getattr(import_module(f"{__package__}.{module}"), attribute)
         else:
             command = super().get_command(ctx, cmd_name)
+        if command and command.name == "rollback":
+            from kvoperator.plugin.in_archiver import with_own_archive
+
+            command = with_own_archive(command, "rollback")
         return command and _with_cluster_options(command)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

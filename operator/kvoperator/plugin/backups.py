@@ -17,6 +17,7 @@ from kvoperator.model.names import ALLOW_SNAPSHOTS
 from kvoperator.model.reading import SpecError
 from kvoperator.plugin.cluster import Cluster
 from kvoperator.plugin.commands import as_quoted
+from kvoperator.plugin.in_archiver import with_own_archive
 from kvoperator.plugin.kubectl import SNAPSHOTS, Json, KubectlError, at
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.places import with_place
@@ -151,9 +152,14 @@ class _Backup(LazyGroup):
 
 backup = _Backup(
     "backup",
-    commands={**kvctl_backup.commands, "now": now, "undelete": undelete},
+    commands={
+        **kvctl_backup.commands,
+        "now": now,
+        "list": with_own_archive(kvctl_backup.commands["list"], "backup", "list"),
+        "undelete": with_own_archive(undelete, "backup", "undelete"),
+    },
     context_settings={"ignore_unknown_options": True},
     subcommand_metavar="[CLUSTER] | COMMAND [ARGS]...",
     help="Take a backup now: `backup` is short for `backup now`.\n\n"
-    "The other commands are kvctl's. They run on this machine, with an archive that it can reach.",
+    "The other commands are kvctl's. With a URL, they run on this machine, which must reach the archive.",
 )

@@ -6,17 +6,16 @@ from datetime import UTC, datetime
 
 from kvtools.ctl.session import CommandFailedError
 
-from kvoperator.model.advice import as_word
 from kvoperator.model.backup import ARCHIVER_CONTAINER, archiver_name
 from kvoperator.model.conditions import ConditionType
 from kvoperator.model.restore import age_text, in_gap, json_object
 from kvoperator.model.status import from_timestamp
 from kvoperator.plugin.cluster import Cluster
-from kvoperator.plugin.commands import as_quoted, with_context
+from kvoperator.plugin.commands import as_quoted
 from kvoperator.plugin.kubectl import Json, KubectlError
 from kvoperator.plugin.waiting import note
 
-__all__ = ["check_point", "planned_archive", "point_of", "with_age"]
+__all__ = ["agent_command", "check_point", "planned_archive", "point_of", "with_age"]
 
 
 def point_of(moment_ms: int | None, revision: int | None) -> Json:
@@ -30,6 +29,14 @@ def with_age(moment: str) -> str:
     return f"{moment}, {age_text(time.time() - from_timestamp(moment))} ago"
 
 
+def agent_command(archiver_pod: Json, name: str, *flags: str) -> list[str]:
+    """Another command of the agent, with the archiver's store, and its flags that begin like ``flags``."""
+    archiver = next(one for one in archiver_pod["spec"]["containers"] if one["name"] == ARCHIVER_CONTAINER)
+    shared = ("--target=", "--s3-", "--store-", *flags)
+    args = (flag.replace("$$", "$") for flag in archiver["args"] if flag.startswith(shared))
+    return [*archiver["command"][:-1], name, *args]
+
+
 def planned_archive(source: Cluster, point: Json, name: str | None) -> str | None:
     """The name of the archive that contains the point; None if that can't be determined.
 
@@ -40,12 +47,10 @@ def planned_archive(source: Cluster, point: Json, name: str | None) -> str | Non
     answer = {}
     chosen = {"time": point.get("time"), "revision": point.get("revision"), "history": name}
     with suppress(KubectlError):
-        containers = json_object(source.kubectl.run("get", "pod", pod, "-o", "json"))["spec"]["containers"]
-        archiver = next(container for container in containers if container["name"] == ARCHIVER_CONTAINER)
-        shared = ("--target=", "--cluster-id=", "--s3-", "--store-")
-        flags = [flag.replace("$$", "$") for flag in archiver["args"] if flag.startswith(shared)]
-        flags += [f"--{flag}={value}" for flag, value in chosen.items() if value]
-        command = (*archiver["command"][:-1], "plan", *flags)
+        command = agent_command(
+            json_object(source.kubectl.run("get", "pod", pod, "-o", "json")), "plan", "--cluster-id="
+        )
+        command += [f"--{flag}={value}" for flag, value in chosen.items() if value]
         answer = json_object(source.kubectl.run("exec", pod, "-c", ARCHIVER_CONTAINER, "--", *command))
     if "refusal" in answer:
         raise CommandFailedError(answer["refusal"])
@@ -67,7 +72,7 @@ def check_point(source: Cluster, point: Json, generation: int | None) -> None:
         raise CommandFailedError(
             f"the cluster has had {newest} timelines, so its latest state is ambiguous. Choose one with "
             f"--generation; {newest} is the present one. "
-            f"To see all: {with_context('kubectl kv backup list')} {as_word(backup.get('location'))}"
+            f"To see all: {source.command(f'backup list -c {source.name}')}"
         )
     if not moment_s and "latestTime" in backup:
         end = f"revision {backup.get('latestRevision')} of {with_age(backup['latestTime'])}"

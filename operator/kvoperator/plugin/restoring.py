@@ -57,7 +57,7 @@ _FAILURES: Final = frozenset(
     "--bump-revision",
     type=click.IntRange(min=0),
     help="Raise the revision by this much. 0 keeps the history, but uses revisions again."
-    "  [default: a billion or more]",
+    "  [default: above all earlier restores]",
 )
 @click.option(
     "--allow-earlier-users",
@@ -148,12 +148,14 @@ def restore(
 def _folder_containing(source: Cluster, point: Json) -> str | None:
     """The archive folder that contains the point, which may be a predecessor's; None for the default.
 
-    If the planner can't be asked and the point predates the current archive, return the parent folder, so
-    that the restore searches all archives.
+    If the planner can't be asked and the point may predate the current archive, return the parent folder,
+    so that the restore searches all archives.
     """
     if name := planned_archive(source, point, None):
         return f"{source}/{name}"
-    return str(source) if before_archive(source.status("backup") or {}, point.get("time"), None) else None
+    backup = source.status("backup") or {}
+    may_be_earlier = "predecessors" in backup or before_archive(backup, point.get("time"), None)
+    return str(source) if may_be_earlier and "time" in point else None
 
 
 def _create(kubectl: Kubectl, new: str, spec: Json, wait: WaitOptions, *, dry_run: bool) -> None:

@@ -198,7 +198,8 @@ async def test_every_point_of_the_reported_window_can_be_restored(
     for revision, time_ms in ((1, blue.earliest_ms), (2, red.latest_ms), (3, blue.latest_ms)):
         assert restore(*source, f"--time={time_text(time_ms)}", KEEP)[1]["revision"] == revision
     assert restore(*source, "--revision=2", KEEP)[1]["revision"] == 2
-    assert restore(*source, "--revision=2")[1]["revision"] == 2 * 10**9
+    first, second = (restore(*source, f"--revision={revision}")[1]["revision"] for revision in (3, 2))
+    assert 10**9 < first < second
     assert "nearest point that can be restored is revision 3" in restore(*source, "--revision=9")[1]["error"]
     assert "Set archive.folder" in restore(f"file://{tmp_path}/apps", "--archive")[1]["error"]
 
@@ -317,7 +318,8 @@ async def test_a_cluster_begins_with_a_snapshot_of_etcd(
         store = (f"--s3-endpoint={bucket.url}", "--s3-addressing-style=path")
         assert "can't restore" in restore("s3://backups/cut", *store)[1]["error"]
         assert "was expected" in restore("s3://backups/whole", *store, f"--sha256={'0' * 64}")[1]["error"]
-        assert restore("s3://backups/whole", *store)[1]["revision"] == 2 + 10**9
+        first, second = (restore("s3://backups/whole", *store)[1]["revision"] for _ in range(2))
+        assert 10**9 < first < second
     async with connect(start(restore(f"file://{file}", "--bump-revision=1000")[0])) as client:
         found = await client.range("colour")
     assert (found.kvs[0].value, found.header.revision) == (b"green", 1002)

@@ -19,6 +19,7 @@ from kvoperator.model.status import to_timestamp
 from kvtest.operator import advice
 from kvtest.operator.accounts import set_secret
 from kvtest.operator.archiver import BACKUP, POD, WORKLOAD
+from kvtest.operator.surveys import run_survey_job
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 
@@ -341,6 +342,7 @@ async def test_a_failed_restore_names_the_nearest_point_and_can_be_corrected() -
     world = World(1, spec={"bootstrap": {"restore": restore}, "backup": BACKUP})
     while (pod := world.kube.find(PODS, NAMESPACE, "demo-0")) is None:
         await world.operator_pass()
+        run_survey_job(world, NAMESPACE)
         world.run_stateful_set()
     args = pod["spec"]["initContainers"][0]["args"]
     assert {"--source=s3://backups/apps/demo", "--archive", "--time=2020-01-01T00:00:00Z"} <= set(args)

@@ -2,14 +2,12 @@
 
 import pytest
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SERVICES
-from kvoperator.errors import KubeUnavailableError
 from kvoperator.manifests.archiver import Archiver
 from kvoperator.model.fence import OwnFence
 from kvoperator.model.names import LABEL_SERVING, headless_name
 from kvtest.operator import advice
 from kvtest.operator.archiver import POD
-from kvtest.operator.drills import until
-from kvtest.operator.mistakes import settled, turns
+from kvtest.operator.mistakes import annotate, settled, the_cluster, turns
 from kvtest.operator.specs import settled_spec
 from kvtest.operator.world import NAME, NAMESPACE, World
 
@@ -25,7 +23,7 @@ def ready(world):
     return world.condition("Ready")["status"], world.condition("Ready")["reason"]
 
 
-def promote_standby(world, namespace):
+def promote_standby(world, namespace, cluster_id="5b1"):
     world.kube.put(
         CLUSTERS,
         {
@@ -33,7 +31,10 @@ def promote_standby(world, namespace):
             "kind": CLUSTERS.kind,
             "metadata": {"name": "standby", "namespace": namespace},
             "spec": {"follow": {"promote": "Force"}},
-            "status": {"follow": {"phase": "Promoted", "sourceClusterID": world.status()["clusterID"]}},
+            "status": {
+                "clusterID": cluster_id,
+                "follow": {"phase": "Promoted", "sourceClusterID": world.status()["clusterID"]},
+            },
         },
     )
 
@@ -96,6 +97,34 @@ async def test_a_drill_whose_standby_is_ignored_beforehand_never_closes_the_sour
         assert not world.cluster.own_fence
 
 
+@pytest.mark.parametrize("entry", ["apps/standby", "apps/standby@5b1"])
+async def test_an_ignored_standby_does_not_hide_the_failover_to_its_successor(entry):
+    world = await settled(1)
+    annotate(world, "kvcluster.dev/ignored-standbys", entry)
+    promote_standby(world, NAMESPACE)
+    await turns(world, 5)
+    assert is_open(world)
+    world.kube.mark_deleted(CLUSTERS, world.kube.find(CLUSTERS, NAMESPACE, "standby"))
+    await turns(world, 2)
+    promote_standby(world, NAMESPACE, "5b2")
+    await turns(world, 5)
+    assert (is_open(world), ready(world)) == (False, ("False", "Superseded"))
+    await follow_advice_to_keep_it(world)
+
+
+@pytest.mark.parametrize(
+    ("marks", "reason"),
+    [(["a/b", "a/b@1"], "AllGood"), (["a/b@1", "a/b@2"], "Superseded"), (["a/c@1"], "Superseded")],
+    ids=str,
+)
+async def test_a_name_covers_only_the_first_promotion_in_the_bucket(marks, reason):
+    world = await settled(1, backup=BACKUP)
+    annotate(world, "kvcluster.dev/ignored-standbys", "a/b")
+    world.archiver.overrides = {"standbys": marks}
+    await turns(world, 5)
+    assert ready(world) == ("True", reason)
+
+
 async def test_a_successor_in_the_bucket_only_causes_a_warning():
     world = await settled(1, backup=BACKUP)
     world.archiver.overrides = {"successors": ["c0ffee"]}
@@ -153,43 +182,42 @@ async def test_a_replaced_cluster_wakes_up_fenced_although_its_archiver_knows_no
     assert (is_open(world), world.cluster.own_fence) == (True, None)
 
 
-@pytest.mark.parametrize("is_restored", [False, True])
-async def test_a_new_cluster_beside_an_archive_serves_nobody_until_its_owner_decides(is_restored):
+async def test_a_new_cluster_beside_an_archive_gets_no_pod_until_its_owner_decides():
     world = World(1, replicas=1, spec={"backup": BACKUP})
-    world.archiver.overrides = {"other_archives": {"c0ffee": "until yesterday"}, "is_restored": is_restored}
-    for _ in range(50):
-        await turns(world, 1)
-        assert not is_open(world)
-    assert ready(world) == ("False", "PredecessorArchive")
-    assert "--in-place --archive c0ffee" in advice.remedies(world)[0]["command"]
+    world.archiver.overrides = {"other_archives": {"c0ffee": "until yesterday"}}
+    await turns(world, 50)
+    assert (ready(world), list(world.kube.all(CLAIMS, NAMESPACE))) == (("False", "PredecessorArchive"), [])
+    assert '"autoRestore": true' in advice.remedies(world)[0]["command"]
+    advice.run(world, advice.remedies(world)[-1])
+    await world.settle()
+    assert is_open(world)
+
+
+async def test_a_cluster_that_the_last_release_has_begun_empty_stays_closed_until_its_owner_decides():
+    world = await settled(1, backup=BACKUP)
+    world.archiver.overrides = {"other_archives": {"c0ffee": "until yesterday"}}
+    await turns(world, 3)
+
+    def close(cluster):
+        conditions = cluster["status"]["conditions"]
+        next(one for one in conditions if one["type"] == "ArchiveContinued")["reason"] = "ServiceClosed"
+
+    world.kube.update(CLUSTERS, the_cluster(world), close)
+    await turns(world, 10)
+    assert (is_open(world), ready(world)) == (False, ("False", "PredecessorArchive"))
+    assert "--archive c0ffee --allow-earlier-users" in advice.remedies(world)[0]["command"]
     world.archiver.overrides = {}  # the archiver leaves out what the spec ignores
     await follow_advice_to_keep_it(world)
 
 
-async def test_a_new_cluster_stays_closed_if_its_volumes_are_made_before_its_backups_are_looked_at(
-    monkeypatch,
-):
-    async def fail(*_):
-        raise KubeUnavailableError("the API server is slow", code=503)
-
-    world = World(1, replicas=1, spec={"backup": BACKUP})
-    world.archiver.overrides = {"other_archives": {"c0ffee": "until yesterday"}}
-    with monkeypatch.context() as patch:
-        patch.setattr("kvoperator.cluster.lanes.backup.lane._observe", fail)
-        await until(world, "it has a volume", lambda: list(world.kube.all(CLAIMS, NAMESPACE)))
-    for _ in range(50):
-        await turns(world, 1)
-        assert not is_open(world)
-
-
 async def test_a_new_cluster_says_that_it_waits_for_its_bucket():
     world = World(1, replicas=1, spec={"backup": BACKUP})
-    world.archiver.overrides = {"errors": {"survey": "the bucket doesn't answer"}}
+    world.archiver.finding = {"error": "the bucket doesn't answer"}
     await turns(world, 50)
     assert not is_open(world)
     assert ready(world) == ("False", "BackupFailing")
     assert "the bucket doesn't answer" in world.condition("Ready")["message"]
-    world.archiver.overrides = {}
+    world.archiver.finding = {}
     await world.settle()
     assert is_open(world)
 

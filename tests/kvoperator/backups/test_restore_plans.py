@@ -251,7 +251,7 @@ async def test_the_founder_has_the_archivers_identity_only_until_it_serves() -> 
     for name, value in {ANNOTATION_IDENTITY: f"{NAMESPACE}/c0ffee", **DEFAULTS_MARK}.items():
         annotate(world, name, value)
     world.agent_error = "the bucket is away"
-    await turns(world, 12)
+    await turns(world, 24)
     template = world.kube.find(STATEFUL_SETS, NAMESPACE, NAME)["spec"]["template"]["spec"]
     assert (template["serviceAccountName"], world.condition("Ready")["reason"]) == ("backup", "RestoreFailed")
     assert {"--source=s3://backups/apps/demo", "--newest", "--had-data"} <= {

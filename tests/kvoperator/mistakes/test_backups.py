@@ -13,9 +13,11 @@ from kvoperator.clients.kube import (
     STATEFUL_SETS,
 )
 from kvoperator.model import names
+from kvtest.operator.drills import apply_again
 from kvtest.operator.mistakes import (
     annotate,
     identities,
+    mark_volumes_as_restored,
     pod_uids,
     scale_stateful_set,
     settled,
@@ -25,8 +27,31 @@ from kvtest.operator.mistakes import (
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 
-async def test_a_recreated_cluster_names_the_command_that_adopts_its_volumes() -> None:
+@pytest.mark.parametrize("has_request", [False, True])
+async def test_a_recreated_cluster_waits_for_a_late_collector_and_takes_its_volumes(
+    has_request: bool,
+) -> None:
     world = await settled()
+    before, old = identities(world), the_cluster(world)
+    world.collector_delay = 1
+    apply_again(world)
+    if has_request:
+        annotate(world, names.ANNOTATION_ADOPT_VOLUMES, old["status"]["clusterID"])
+    await turns(world, 10)
+    assert world.condition("Ready")["reason"] == "Bootstrapping"
+    assert "StatefulSet demo" in world.condition("Ready")["message"]
+    await turns(world, 3, seconds=300)
+    assert "kubectl delete serviceaccount/demo" in world.condition("Ready")["message"]
+    world.collector_delay = 0
+    await world.settle()
+    assert (identities(world), world.status()["clusterID"]) == (before, old["status"]["clusterID"])
+    reasons = {one["reason"] for one in world.kube.all(EVENTS, NAMESPACE)}
+    assert reasons & {"VolumeAdopted", "RequestRefused", "QuorumLost"} == {"VolumeAdopted"}
+
+
+async def test_a_recreated_cluster_names_the_command_that_adopts_restored_volumes() -> None:
+    world = await settled()
+    mark_volumes_as_restored(world)
     before, old = identities(world), the_cluster(world)
     identity = world.cluster.id if world.cluster is not None else 0
     world.kube.remove(CLUSTERS, old)

@@ -11,7 +11,14 @@ from kvoperator.clients.kube import (
     SERVICES,
     STATEFUL_SETS,
 )
-from kvtest.operator.mistakes import identities, pod_uids, settled, the_cluster, turns
+from kvtest.operator.mistakes import (
+    identities,
+    mark_volumes_as_restored,
+    pod_uids,
+    settled,
+    the_cluster,
+    turns,
+)
 from kvtest.operator.world import NAME, NAMESPACE
 
 
@@ -56,6 +63,7 @@ async def test_deleting_a_cluster_that_adopted_nothing_leaves_the_pods_of_the_fo
     """After `kubectl delete --cascade=orphan`, somebody creates a KVCluster of the same name by mistake."""
     world = await settled()
     old, pods = the_cluster(world), pod_uids(world)
+    mark_volumes_as_restored(world)
     world.kube.remove(CLUSTERS, old, keeps_dependents=True)
     metadata = {"name": NAME, "namespace": NAMESPACE}
     world.kube.put(CLUSTERS, {**{k: old[k] for k in ("apiVersion", "kind", "spec")}, "metadata": metadata})

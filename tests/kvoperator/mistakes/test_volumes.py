@@ -18,6 +18,7 @@ from kvtest.operator.mistakes import (
     the_cluster,
     turns,
 )
+from kvtest.operator.surveys import run_survey_job
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 
@@ -285,5 +286,6 @@ async def test_the_first_pod_starts_alone_if_the_others_could_not_wait() -> None
     world = World(5, spec={"backup": BACKUP | {"autoRestore": True}})
     while not pod_uids(world):
         await world.operator_pass()
+        run_survey_job(world, NAMESPACE)
         world.run_stateful_set()
     assert len(pod_uids(world)) == 1

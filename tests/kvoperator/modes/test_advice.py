@@ -240,7 +240,7 @@ async def test_the_operator_understands_a_real_member_with_a_blank_disk(monkeypa
 async def test_each_way_on_from_former_volumes_ends_as_promised(outcome: str) -> None:
     world = await Site.founded(1, replicas=1, spec={"backup": AUTO})
     await drills.back_up(world)
-    drills.apply_again(world)
+    drills.apply_again(world, has_restored_volumes=True)
     (remedy,) = (one for one in await await_advice(world, "ForeignVolume") if one["outcome"] == outcome)
     await follow_to_outcome(world, remedy)
 
@@ -252,15 +252,16 @@ async def test_the_archive_of_a_former_cluster_is_restored_or_ignored(outcome: s
     await drills.lose_namespace(world)
     (remedy,) = (one for one in await await_advice(world, "PredecessorArchive") if one["outcome"] == outcome)
     run(world, remedy)
-    await turns(world, 25)
+    await turns(world, 3)
+    await world.settle(ignores_archives=False)
+    await drills.back_up(world)
     if outcome == "KeepsData":
         assert world.condition("Ready")["status"] == "True"
         assert (
             f"--ignore={former_id}" in world.kube.find(PODS, NAMESPACE, POD)["spec"]["containers"][0]["args"]
         )
     else:
-        assert (world.swaps, world.status()["restore"]["phase"]) == (1, "Restored")
-        await world.settle(ignores_archives=False)
+        assert world.continued == {world.status()["clusterID"]: former_id}
         assert world.condition("Ready")["status"] == "True"
 
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -15,6 +16,7 @@ from kvtest.documents import blocks
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually, run
 from kvtest.e2e.pods import restricted_pod
+from kvtest.e2e.production import plugin_in
 from kvtest.e2e.release import Release
 from kvtest.e2e.s3 import ACCESS_KEY, SECRET_KEY, S3Server
 from kvtest.e2e.timeline import Timeline
@@ -178,12 +180,47 @@ def test_a_cluster_comes_back_from_the_bucket_after_its_namespace_was_deleted(
 
     with timeline.step("... all keys deleted, and restored in place"):
         (tmp_path / "kubeconfig").write_text(workload.kubectl("config", "view", "--minify", "--flatten"))
+        workload.execute(f"{NAME}-0", "kvctl", "put", "later", "undone")
         workload.execute(f"{NAME}-0", "kvctl", "del", "/", "--prefix")
         command = ("restore", NAME, "--in-place", f"--revision={result['revision']}", "--yes", "--timeout=4m")
-        Plugin(tmp_path, tmp_path / "kubeconfig")(*command, "-n", workload.namespace)
+        kv = Plugin(tmp_path, tmp_path / "kubeconfig")
+        kv(*command, "-n", workload.namespace)
     assert workload.execute(f"{NAME}-0", "kvctl", "get", "/", "--prefix").split() == listing
     undone = restored.resource()["status"]["restore"]
-    assert undone["revision"] > undone["savedRevision"] == result["revision"] + 1
+    assert undone["revision"] > undone["savedRevision"] == result["revision"] + 2
+    with timeline.step("... a key from before that restore undeleted, without credentials"):
+        point = f"--revision={undone['savedRevision']}"
+        kv("backup", "undelete", "later", point, "--apply", "-c", NAME, "-n", workload.namespace)
+    assert workload.execute(f"{NAME}-0", "kvctl", "get", "later").split() == ["later", "undone"]
+
+
+@pytest.mark.nightly
+def test_an_encrypted_archive_on_a_volume_reaches_back_across_a_restore(workload: Kubernetes, tmp_path: Path):
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    workload.apply(
+        core("PersistentVolumeClaim", "shelf", spec=claim),
+        core("Secret", "shelf", stringData={"key": Key.generate().text}),
+    )
+    cluster, kv = Cluster(kubernetes=workload, name="shelved"), plugin_in(workload, tmp_path)
+    target = {"pvc": {"claimName": "shelf"}, "encryption": {"secretName": "shelf"}}
+    managed = {"tls": {"managed": True}, "auth": {"managed": True}}
+    cluster.create(
+        replicas=1, storage={"size": "1Gi"}, backup={"continuous": True, "target": target}, **managed
+    )
+    eventually("it is backed up", lambda: cluster.condition("BackupReady").get("status") == "True", 240)
+    earliest = cluster.resource()["status"]["backup"]["earliestTime"]
+    kv("put", "app/key", "old", "-c", "shelved")
+    kv("backup", "shelved")
+    moment = time_text(int(1000 * time.time()))
+    kv("put", "other", "later", "-c", "shelved")
+    kv("backup", "shelved")
+    kv("restore", "shelved", "--in-place", "--revision=1", "--yes", "--timeout=5m")
+    assert cluster.resource()["status"]["backup"]["earliestTime"] == earliest
+    assert kv("backup", "list", "-c", "shelved").count("Backups of cluster") == 2
+    assert "Put back 1" in kv("backup", "undelete", "app/", "--time", moment, "--apply", "-c", "shelved")
+    assert kv("get", "app/key", "-c", "shelved").split() == ["app/key", "old"]
+    assert "1 removed" in kv("rollback", "app/", "--revision=1", "--yes", "-c", "shelved", "--archive")
+    workload.kubectl("delete", "kvcluster/shelved", "--wait=false")
 
 
 @pytest.fixture

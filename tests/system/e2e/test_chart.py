@@ -119,13 +119,6 @@ def test_data_and_backups_outlive_an_uninstall(workload: Kubernetes, parent: Pat
     helm(workload, "uninstall", "kept", "--wait", "--timeout=120s")
     workload.kubectl("wait", "pod/kept-etcd-0", "--for=delete", "--timeout=90s", timeout_s=100)
     helm(workload, *install)
-    eventually(
-        "the cluster asks about the volumes", lambda: shown("Ready").get("reason") == "ForeignVolume", 90
-    )
-    run(
-        tuple(shlex.split(re.search(r"(kubectl annotate .*?)\. ", shown("Ready")["message"])[1])),
-        timeout_s=60,
-    )
     assert kvctl(workload, "kept-shop", "get", "/shop/a", "--print-value-only") == "kept"
     assert backups() == before
 

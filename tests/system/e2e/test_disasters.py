@@ -188,8 +188,8 @@ def test_the_namespace_is_deleted_twice(git: Git, timeline: Timeline):
         write_once(STALE, 2)
         notes.append(git.check_return())
     with timeline.step("... beside it, without autoRestore") as notes:
-        notes += [row(PLAIN, "PredecessorArchive"), f"has {len(stored(PLAIN))} of 1 writes"]
-        assert KUBE.get("service", PLAIN.name)["spec"]["selector"]["kvcluster.dev/serving"] == "closed"
+        notes.append(row(PLAIN, "PredecessorArchive"))
+        assert not PLAIN.pods()
     assert not STALE.condition("ArchiveContinued")
 
     with timeline.step("... namespace deleted again") as notes:
@@ -197,7 +197,8 @@ def test_the_namespace_is_deleted_twice(git: Git, timeline: Timeline):
         git.create_small(STALE, bootstrap=bootstrap)
         notes.append(git.check_return())
     with timeline.step("... beside it, with bootstrap left in Git") as notes:
-        notes += [row(STALE, "NewerArchive"), f"has {len(stored(STALE))} of 2 writes"]
+        notes.append(row(STALE, "NewerArchive"))
+        assert not STALE.pods()
 
 
 def test_the_pods_are_killed_and_the_namespace_is_lost(

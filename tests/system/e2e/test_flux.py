@@ -271,8 +271,8 @@ def test_a_replacement_in_git_acts_once_even_in_a_new_kvcluster(fleet: Fleet, pr
     assert len(third - second) == 1
 
     PLAIN.kubernetes.kubectl("delete", "kvcluster", PLAIN.name)
-    eventually("ForeignVolume", lambda: PLAIN.condition("Ready").get("reason") == "ForeignVolume", STEP_S)
-    assert "continues with the data" in kv("adopt", "--yes")
+    eventually("it is created again", lambda: PLAIN.kubernetes.find("kvcluster", PLAIN.name), STEP_S)
+    PLAIN.wait_settled(3, STEP_S)
     wait_for_refusal(time.time())
     assert volumes(PLAIN) == third
 

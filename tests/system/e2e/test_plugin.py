@@ -312,6 +312,7 @@ def test_volumes_are_adopted_and_an_upgrade_is_retried(kv: Plugin, other: Cluste
     other.wait_settled(1, 180)
     kv("put", "estate", "kept", "-c", "heir")
     other.kubernetes.kubectl("delete", "kvcluster/heir", "--cascade=foreground", timeout_s=180)
+    other.kubernetes.kubectl("annotate", "pvc/data-heir-0", "kvcluster.dev/claim-uid=restored", "--overwrite")
     other.create(**{**spec, "storage": PASSING})
     wait_for_reason(other, "ForeignVolume")
     assert "kubectl kv adopt heir" in kv.run("status", "heir").text

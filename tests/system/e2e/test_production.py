@@ -52,6 +52,25 @@ def test_the_manifest_serves_its_application_and_is_backed_up(
     assert prod.schemes("client") == {"https"}
 
 
+def test_the_manifest_is_deleted_and_applied_again(prod: Cluster, workload: Kubernetes, timeline):
+    live = prod.resource()
+    workload.execute("prod-0", "kvctl", "put", "/orders/2", "kept")
+    workload.kubectl("delete", "kvcluster/prod")
+    with timeline.step("production.yaml: applied again, and serves"):
+        workload.apply(
+            {key: live[key] for key in ("apiVersion", "kind", "spec")} | {"metadata": {"name": "prod"}}
+        )
+        eventually("it serves", lambda: prod.condition("Available").get("status") == "True", STEP_S)
+    prod.wait_settled(3, STEP_S)
+    assert prod.resource()["status"]["clusterID"] == live["status"]["clusterID"]
+    assert workload.execute("prod-0", "kvctl", "get", "/orders/2").split() == ["/orders/2", "kept"]
+    eventually(
+        "its user is back",
+        lambda: workload.get("kvuser", "orders")["status"]["conditions"][0]["status"] == "True",
+        STEP_S,
+    )
+
+
 @pytest.mark.parametrize(
     "drains",
     [False, pytest.param(True, marks=[pytest.mark.nightly, pytest.mark.alone, pytest.mark.timeout(1200)])],

@@ -111,9 +111,7 @@ def test_coredns_outlives_the_kvcluster(demo: Cluster, environment, tmp_path: Pa
     kubernetes.kubectl("delete", "kvcluster", "demo")
     eventually("the members are gone", lambda: not demo.pods(), 120)
     kubernetes.kubectl("apply", "-f-", stdin=readme_steps()[1].commands.split("END")[1])
-    eventually("it finds the volumes", lambda: demo.condition("Ready").get("reason") == "ForeignVolume", 60)
-    demo.annotate("adopt-volumes", cluster_id)
     demo.wait_settled(3, 300)
-    assert demo.schemes("client") == {"https"}
+    assert (demo.schemes("client"), demo.resource()["status"]["clusterID"]) == ({"https"}, cluster_id)
     resolves("shop", "10.1.2.4")
     assert {pod["metadata"]["uid"] for pod in kubernetes.list("pods", "app=dns")} == pods

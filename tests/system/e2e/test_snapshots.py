@@ -1,7 +1,5 @@
 """Snapshots to a volume and to a bucket, clusters restored from them, and deletion of clusters."""
 
-import re
-
 import pytest
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, eventually
@@ -77,18 +75,10 @@ def test_a_deleted_cluster_can_be_recreated_with_its_volumes(
     assert _claims(demo) == kept
     with timeline.step("KVCluster applied again, its volumes adopted"):
         demo.create(replicas=3, storage={"size": "1Gi"})
-        annotation = eventually("the status says how to adopt the volumes", lambda: _advice(demo), 90)
-        demo.annotate(annotation[1], annotation[2])
         demo.wait_settled(3, 180)
     writer.assert_writes()
     writer.assert_nothing_lost()
     _delete(demo)
-
-
-def _advice(cluster: Cluster) -> re.Match[str] | None:
-    ready = cluster.condition("Ready")
-    message = ready["message"] if ready.get("reason") == "ForeignVolume" else ""
-    return re.search(r"kvcluster\.dev/(adopt-volumes)=([0-9a-f]+)", message)
 
 
 def _delete(cluster: Cluster) -> None:

@@ -121,9 +121,10 @@ def test_a_cluster_that_is_created_again_beside_its_archive_serves_no_empty_stor
     with timeline.step("a new cluster beside its archive"):
         prod.create(**SMALL, backup=site.backup)
         site.wait_for("PredecessorArchive")
+    assert not prod.pods()
     assert writer.progress().acknowledged == acknowledged
     with timeline.step("... is restored as its status advises"):
-        site.shell(f"{site.first_advice()} --yes")
+        site.shell(site.first_advice())
         writer.assert_writes(timeout_s=150)
     writer.assert_copied(prod.endpoint, archived.acknowledged)
     assert not writer.progress().faults, "no revision is used again"

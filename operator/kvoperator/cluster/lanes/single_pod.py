@@ -45,16 +45,14 @@ class Delete:
 def is_own(obj: Manifest, cluster_uid: str, own_labels: Mapping[str, str]) -> bool:
     """Whether the cluster owns the object.
 
-    ``own_labels`` count too, because a restore from a backup drops ownerReferences.
+    Without an owner, ``own_labels`` count, because a restore from a backup drops ownerReferences.
     """
     spec = obj.get("spec") or {}
     selector = spec.get("selector") or spec.get("podSelector") or {}
     labels = obj["metadata"].get("labels") or {}
-    return (
-        is_owned_by(obj, cluster_uid)
-        or own_labels.items() <= labels.items()
-        or selector == {"matchLabels": own_labels}
-    )
+    if any(owner.get("kind") == "KVCluster" for owner in obj["metadata"].get("ownerReferences") or ()):
+        return is_owned_by(obj, cluster_uid)
+    return own_labels.items() <= labels.items() or selector == {"matchLabels": own_labels}
 
 
 def correction(wanted: Manifest, live: Manifest | None) -> Iterator[Change[Apply]]:

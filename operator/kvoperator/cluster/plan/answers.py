@@ -7,6 +7,7 @@ from kvoperator.model.actions import ConsumeAnnotation
 from kvoperator.model.messages import shortened
 from kvoperator.model.observed import Observed
 from kvoperator.model.requests import REMOVED, Answers, target_of
+from kvoperator.model.standbys import with_ignored_standbys
 
 __all__ = ["current_answers", "ignored_requests", "stale_requests"]
 
@@ -23,7 +24,8 @@ def current_answers(observed: Observed) -> Answers:
     restore = annotations.get(names.ANNOTATION_RESTORE)
     if restore and short_hash(restore) == sections.get("restore", {}).get("request"):
         answered.append(names.ANNOTATION_RESTORE)
-    return observed.requests.with_answers(answered)
+    promoted = (takeover.standby for takeover in observed.promotions)
+    return with_ignored_standbys(observed.requests.with_answers(answered), annotations, promoted)
 
 
 def stale_requests(observed: Observed) -> list[ConsumeAnnotation]:

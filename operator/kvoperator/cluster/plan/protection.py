@@ -1,26 +1,28 @@
-"""Decides on TLS and a login for a cluster whose spec leaves out `tls` or `auth`.
+"""Decides on TLS, a login and encrypted backups for a cluster whose spec leaves them out.
 
-Before the first pod exists, the operator writes the decision into the spec, where the CRD guards it against
-removal. So all other code can read a missing section as "off". A new cluster gets both. Existing data keeps
-the protection that it had, because its clients depend on that.
+The operator decides once, from the volumes and the surveys, before the first pod exists. It writes the
+decision into the spec, where the CRD guards it against removal. So all other code can read a missing section
+as "off". A new cluster gets TLS and a login. Existing data keeps the protection that it had, because its
+clients depend on that.
 """
 
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Any, Final
 
+from kvoperator.cluster.plan.facts.beginning import finding_of, is_undecided, surveys_for_new_data
 from kvoperator.cluster.plan.facts.claims import Content, with_content
 from kvoperator.cluster.plan.facts.past import former_id
 from kvoperator.cluster.plan.remedies import by_patch
-from kvoperator.model import names
+from kvoperator.cluster.plan.wanted_workload import restore_source
 from kvoperator.model.advice import Diagnosis, advise
+from kvoperator.model.conditions import ConditionType
 from kvoperator.model.observed import Observed
 from kvoperator.model.reading import SpecError
 from kvoperator.model.reasons import Reason
-from kvoperator.model.restore import Failure
-from kvoperator.model.spec import ClusterSpec
+from kvoperator.model.spec import ClusterSpec, EffectiveSpec
 
-__all__ = ["SpecChange", "choose_protection", "why_open", "yielding_defaults"]
+__all__ = ["SpecChange", "choose_protection", "why_open"]
 
 _BOTH: Final = frozenset({"auth", "tls"})
 
@@ -32,64 +34,56 @@ class SpecChange:
     message: str
 
 
-def choose_protection(spec: ClusterSpec, observed: Observed) -> SpecChange | None:
+def choose_protection(spec: EffectiveSpec, observed: Observed) -> SpecChange | None:
     """What to write into the spec before anything else is planned.
 
     Raises:
         SpecError: a new standby would let everybody read what its source protects.
     """
-    if observed.status.cluster_id is not None:
+    if not is_undecided(observed):
         return None
-    if (defaults := yielding_defaults(spec, observed)) and _has_found_open_backup(observed):
-        annotations = {names.ANNOTATION_MAY_STAY_OPEN: None}
-        patch = {"metadata": {"annotations": annotations}, "spec": dict.fromkeys(defaults)}
-        return SpecChange(patch, "the backup has no login, so its clients need none here either")
-    # The StatefulSet or the pods of a deleted KVCluster may still be there, and don't count.
-    if observed.workload is not None and observed.workload.is_owned:
-        return None
-    if not (sections := sorted(_inherited(spec, observed) & spec.left_out)):
-        _refuse_open_standby(spec)
-        return None
-    patch = {"spec": {section: {"managed": True} for section in sections}}
-    if "auth" in sections and spec.auth_secret is None and _restores_own_backup(spec, observed):
-        mark = ",".join((observed.uid, *sections))
-        patch["metadata"] = {"annotations": {names.ANNOTATION_MAY_STAY_OPEN: mark}}
-    return SpecChange(patch, f"set {' and '.join(f'spec.{section}.managed' for section in sections)}")
+    if sections := sorted(_inherited(spec, observed) & spec.left_out):
+        patch = {"spec": {section: {"managed": True} for section in sections}}
+        return SpecChange(patch, f"set {' and '.join(f'spec.{section}.managed' for section in sections)}")
+    _refuse_open_standby(spec)
+    source, _ = restore_source(spec, observed)
+    if source and source.key_secret and spec.backup and not spec.backup.target.key_secret:
+        target = {"encryption": {"secretName": source.key_secret}}
+        message = (
+            "set spec.backup.target.encryption to the restored backup's key. Add it to your manifest too"
+        )
+        return SpecChange({"spec": {"backup": {"target": target}}}, message)
+    return None
 
 
 def _inherited(spec: ClusterSpec, observed: Observed) -> AbstractSet[str]:
-    """The sections that protect the data with which the cluster begins."""
+    """The sections that protect the data with which the cluster begins; none while that is unknown."""
     kept = [claim for claim in observed.claims if not claim.is_terminating]
     volumes = with_content(Content.DATA, kept, observed)
     if volumes or former_id(observed):
-        return {section for claim in volumes for section in claim.protection} - spec.protection
+        return _sections({word for claim in volumes for word in claim.protection}, spec)
     if spec.follow is not None:
         # A standby gets its users from the source, and the CRD demands `auth` for a source with a login.
         return {"tls"} if spec.follow.endpoints[0].startswith("https:") else set()
-    if spec.restore is not None or with_content(Content.UNKNOWN, kept, observed):
-        return _BOTH - spec.protection  # `auth.secretName` names a login that the data has
-    return _BOTH
+    if with_content(Content.UNKNOWN, kept, observed):
+        return _sections(_BOTH, spec)
+    return _for_empty_volumes(spec, observed)
 
 
-def _restores_own_backup(spec: ClusterSpec, observed: Observed) -> bool:
-    """Whether the cluster may continue an earlier one of its name. Any other restore makes a copy."""
-    if spec.restore is None:
-        return spec.backup is not None and spec.backup.has_auto_restore
-    archive = spec.restore.archive
-    own = f"{observed.namespace}/{observed.name}/"
-    return archive is not None and (archive.folder is None or f"{archive.folder}/".startswith(own))
+def _for_empty_volumes(spec: ClusterSpec, observed: Observed) -> AbstractSet[str]:
+    sections = _BOTH if spec.restore is None else _sections(_BOTH, spec)
+    for survey in surveys_for_new_data(spec, observed):
+        finding = finding_of(survey, observed)
+        if finding is None or (survey.is_target and finding.is_in_the_way):
+            return set()
+        if finding.chosen:
+            sections = _sections(_BOTH if finding.protection is None else finding.protection, spec)
+    return sections
 
 
-def yielding_defaults(spec: ClusterSpec, observed: Observed) -> AbstractSet[str]:
-    """The sections that the operator has written, and takes back if the restored backup has no login."""
-    uid, *sections = observed.annotations.get(names.ANNOTATION_MAY_STAY_OPEN, "").split(",")
-    is_pending = uid == observed.uid and observed.status.cluster_id is None
-    return _BOTH.intersection(sections) if is_pending and _restores_own_backup(spec, observed) else set()
-
-
-def _has_found_open_backup(observed: Observed) -> bool:
-    """It reads the status, because the CRD lets the sections go only while that has this code."""
-    return bool(observed.status.sections.get("restore", {}).get("code") == Failure.OPEN_BACKUP)
+def _sections(protection: AbstractSet[str], spec: ClusterSpec) -> AbstractSet[str]:
+    """Unless the operator has managed it, `auth.secretName` names the login that the data has."""
+    return _BOTH & (protection if "managed" in protection else protection - spec.protection)
 
 
 def _refuse_open_standby(spec: ClusterSpec) -> None:
@@ -99,18 +93,22 @@ def _refuse_open_standby(spec: ClusterSpec) -> None:
         raise SpecError("spec.tls", None, requirement)
 
 
-def why_open(spec: ClusterSpec, observed: Observed) -> Diagnosis | None:
-    """The warning for a cluster that admits everybody, although its owner hasn't asked for that."""
-    if "auth" not in spec.left_out or spec.auth_secret or spec.requires_client_certificate:
+def why_open(spec: EffectiveSpec, observed: Observed) -> Diagnosis | None:
+    """The warning for a cluster whose members admit everybody, although its owner hasn't asked for that."""
+    port = spec.transport.client
+    needs_certificate = port.checks_certificate and not (port.is_certificate_optional or port.serves_plain)
+    has_login = observed.has_login
+    if has_login is None:  # the leader hasn't answered in this pass
+        has_login = observed.status.reason(ConditionType.READY) != Reason.OPEN
+    if has_login or needs_certificate or ("auth" not in spec.left_out and not spec.auth_secret):
         return None
-
-    def choice(is_on: bool) -> dict[str, object]:
-        return {section: {"managed": is_on} for section in sorted(spec.left_out)}
-
-    secure = choice(True) | ({} if spec.tls else {"tls": {"managed": True}})
+    secure = {"auth": {"managed": True}} | ({} if spec.tls else {"tls": {"managed": True}})
+    stay_open: dict[str, object] = {section: {"managed": False} for section in sorted(spec.left_out)}
+    if spec.auth_secret:
+        stay_open["auth"] = {"managed": False, "secretName": None}
     return advise(
         Reason.OPEN,
         "every client can read and change all keys",
         by_patch(observed, "Give each application a KVUser, and then require a login", secure),
-        by_patch(observed, "Or keep it open", choice(False)),
+        by_patch(observed, "Or keep it open", stay_open),
     )

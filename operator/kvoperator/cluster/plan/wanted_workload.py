@@ -5,10 +5,10 @@ from dataclasses import replace
 from typing import Any
 
 from kvoperator.cluster.plan.facts import past
+from kvoperator.cluster.plan.facts.beginning import surveyed_state
 from kvoperator.cluster.plan.facts.view import ClusterView
 from kvoperator.cluster.plan.modes import copy, recovering, restoring
 from kvoperator.cluster.plan.modes.storage.spare import place_of_spare
-from kvoperator.cluster.plan.protection import yielding_defaults
 from kvoperator.manifests.metadata import Manifest
 from kvoperator.manifests.workload import STATE_EXISTING, STATE_NEW, WorkloadInputs, stateful_set
 from kvoperator.model import names
@@ -16,7 +16,6 @@ from kvoperator.model.images import node_image
 from kvoperator.model.observed import ChildKind, Observed
 from kvoperator.model.snapshot import file_of_uri
 from kvoperator.model.spec import EffectiveSpec, S3Object, VolumeFile
-from kvoperator.model.standbys import ignored_standbys
 from kvoperator.model.status import Images
 from kvoperator.model.storage import StorageGoal
 
@@ -67,9 +66,9 @@ def wanted_workload(
         restore=source,
         restore_sha256=sha256,
         takeovers=observed.takeovers,
-        ignored_standbys=tuple(ignored_standbys(observed.annotations)),
+        ignored_standbys=tuple(observed.ignored_standbys),
         preferred_place=place_of_spare(spec, observed, view),
-        may_stay_open=bool(yielding_defaults(spec, observed)),
+        surveyed=surveyed_state(spec, observed) if initial_state == STATE_NEW else "",
         had_data=past.former_id(observed) is not None,
     )
     return stateful_set(_for_restore_or_detach(inputs, observed))

@@ -10,7 +10,7 @@ from kvtest.operator.advice import await_advice, follow_to_outcome, remedies, ru
 from kvtest.operator.archiver import BACKUP, POD
 from kvtest.operator.follower import FOLLOWER
 from kvtest.operator.gitops import kubectl_annotate
-from kvtest.operator.mistakes import scale_stateful_set, the_cluster, turns
+from kvtest.operator.mistakes import mark_volumes_as_restored, scale_stateful_set, the_cluster, turns
 from kvtest.operator.site import Site
 from kvtest.operator.world import NAME, NAMESPACE, InvariantError, World
 
@@ -98,7 +98,8 @@ async def lose_namespace(world: Site, **spec: Any) -> None:
     await back_up(world)
     world.lose_namespace(**spec)
     await world.settle(ignores_archives=False)
-    await back_up(world)
+    if not world.awaits_owner():
+        await back_up(world)
     await turns(world, 10, seconds=3)
 
 
@@ -230,9 +231,11 @@ async def wipe_disks(world: Site) -> None:
         await follow_to_outcome(world, *await await_advice(world, "VolumesMissing"))
 
 
-def apply_again(world: World) -> None:
+def apply_again(world: World, *, has_restored_volumes: bool = False) -> None:
     """Delete the KVCluster, but not its volumes, and apply its manifest again."""
     world.kube.remove(CLUSTERS, live := the_cluster(world))
+    if has_restored_volumes:
+        mark_volumes_as_restored(world)
     for _ in range(3):
         world.run_controllers()
     applied = {key: live[key] for key in ("apiVersion", "kind", "spec")}
@@ -240,11 +243,20 @@ def apply_again(world: World) -> None:
 
 
 async def leave_volumes(world: Site) -> None:
-    """A new KVCluster finds the former one's volumes. Any of the advised ways must end as promised."""
+    """A new KVCluster finds the former one's volumes. It takes them, or each advice keeps its promise."""
     world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["spec"].pop("follow", None))
     world.change_spec({"backup": {**BACKUP, "autoRestore": world.random.random() < 0.5}})
     await back_up(world)
-    apply_again(world)
+    former_id = world.cluster.id
+    if world.random.random() < 0.5:
+        world.collector_delay = world.random.choice([0, 0.8])
+        apply_again(world)
+        await world.settle()
+        world.collector_delay = 0
+        if world.cluster.id != former_id:
+            raise InvariantError(f"the volumes were not taken: {world.describe()}")
+        return
+    apply_again(world, has_restored_volumes=True)
     await follow_to_outcome(world, world.random.choice(await await_advice(world, "ForeignVolume")))
 
 

@@ -9,6 +9,7 @@ from kvoperator.clients.kube import (
     STATEFUL_SETS,
     Manifest,
 )
+from kvoperator.model.names import ANNOTATION_CLAIM_UID
 from kvtest.effort import IS_THOROUGH
 from kvtest.operator.world import NAME, NAMESPACE, World, on_lost_node
 
@@ -18,6 +19,7 @@ __all__ = [
     "grow_claim",
     "identities",
     "lose_node",
+    "mark_volumes_as_restored",
     "pod_uids",
     "scale_stateful_set",
     "settled",
@@ -79,6 +81,15 @@ def annotate(world: World, name: str, value: str) -> None:
         the_cluster(world),
         lambda one: one["metadata"].setdefault("annotations", {}).update({name: value}),
     )
+
+
+def mark_volumes_as_restored(world: World) -> None:
+    """A PVC that a backup tool has restored has the annotations of one with another uid."""
+    mark = {ANNOTATION_CLAIM_UID: "that-of-the-original"}
+    for claim in list(world.kube.all(CLAIMS, NAMESPACE)):
+        world.kube.update(
+            CLAIMS, claim, lambda one: one["metadata"].setdefault("annotations", {}).update(mark)
+        )
 
 
 def size_of_new_volumes(workload: Manifest) -> str:

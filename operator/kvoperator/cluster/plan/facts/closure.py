@@ -12,7 +12,7 @@ def must_close_service(observed: Observed) -> bool:
 
 
 def awaits_archives(observed: Observed) -> bool:
-    """Whether the cluster is new, and its backup target may have the data that its clients expect."""
+    """Whether 0.11.0 has begun the cluster empty and closed, beside the data that its clients may expect."""
     return observed.status.reason(ConditionType.ARCHIVE_CONTINUED) in (Reason.PENDING, Reason.SERVICE_CLOSED)
 
 

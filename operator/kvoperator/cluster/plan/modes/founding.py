@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from kvoperator.cluster.plan.decision import REQUEUE_ACTED_S, START_S, Context, Decision, act, wait
+from kvoperator.cluster.plan.facts.beginning import is_restoring
 from kvoperator.cluster.plan.facts.claims import Content, with_content
 from kvoperator.cluster.plan.facts.mode import Mode
 from kvoperator.cluster.plan.facts.past import former_id, initial_state
@@ -107,8 +108,7 @@ def _wait_for_founder(context: Context) -> Decision:
             logs = f"kubectl logs {context.pod_name(0)} -n {observed.namespace}"
             default += f". Check the NetworkPolicies, and its log: {logs}"
     state = observed.obstacle(0) or observed.member_problem or default
-    is_restoring = context.spec.restore is not None or (pod is not None and pod.restore.is_running)
-    reason = Reason.RESTORING if is_restoring else Reason.BOOTSTRAPPING
+    reason = Reason.RESTORING if is_restoring(context.spec, observed) else Reason.BOOTSTRAPPING
     return wait(f"waiting for the first member: {state}", *_volume_remedies(context), reason=reason)
 
 

@@ -3,14 +3,16 @@
 All other work on the cluster waits until it owns them.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
 from kvoperator.cluster.plan.decision import Context, Decision, act, wait
+from kvoperator.cluster.plan.facts.beginning import finding_of, former_volumes, volume_survey
 from kvoperator.cluster.plan.facts.claims import Home, classify
 from kvoperator.cluster.plan.facts.network import is_name_taken, wanted_policy
 from kvoperator.cluster.plan.facts.past import former_id
+from kvoperator.cluster.plan.modes.surveying import run_survey
 from kvoperator.cluster.plan.remedies import by_annotating, by_deleting, by_patch, fresh_start
 from kvoperator.manifests.metadata import is_owned_by, owning_cluster
 from kvoperator.model import names
@@ -18,9 +20,16 @@ from kvoperator.model.actions import ConsumeAnnotation, DeleteObject, PatchClaim
 from kvoperator.model.advice import Advice, Outcome, Remedy
 from kvoperator.model.conditions import Reason
 from kvoperator.model.observed import ChildKind, Observed, ObservedClaim, hex_id
+from kvoperator.model.standbys import not_ignored
 from kvoperator.model.status import parse_id
 
-__all__ = ["adopt_volumes", "check_volumes", "refuse_foreign_objects", "replace_restored_workload"]
+__all__ = [
+    "adopt_volumes",
+    "check_volumes",
+    "refuse_foreign_objects",
+    "replace_restored_workload",
+    "wait_for_leftovers",
+]
 
 
 def _former_cluster(claim: ObservedClaim) -> str | None:
@@ -39,12 +48,25 @@ def _belongs_to(claim: ObservedClaim, former_cluster: str) -> bool:
     return _former_cluster(claim) == former_cluster
 
 
+def wait_for_leftovers(context: Context) -> Decision | None:
+    """Take nothing from a deleted namesake's objects, and answer no request, until they are gone."""
+    if not (leftovers := context.observed.leftovers):
+        return None
+    objects = ", ".join(dict.fromkeys(leftovers))
+    message = f"waiting for Kubernetes to delete what an earlier KVCluster of this name has left: {objects}"
+    if context.now_s - context.observed.created_s < context.spec.progress_deadline_s:
+        return wait(message, reason=Reason.BOOTSTRAPPING)
+    objects = " ".join(name.lower().replace(" ", "/") for name in dict.fromkeys(leftovers))
+    remedy = by_deleting(context.observed, "Check their finalizers, or delete them yourself", objects)
+    return wait(message, remedy, reason=Reason.NAME_TAKEN)
+
+
 def adopt_volumes(context: Context) -> Decision | None:
     """Before a cluster is bootstrapped, adopt the volumes of the former cluster that the user named."""
     observed = context.observed
     former_cluster = observed.requests.get(names.ANNOTATION_ADOPT_VOLUMES)
     if former_cluster is None:
-        return _adopt_restored_volumes(observed)
+        return _adopt_restored_volumes(observed) or _adopt_former_volumes(context)
     is_new = observed.workload is None
     if is_new:
         adopting = _adopt_next(observed, former_cluster)
@@ -74,6 +96,22 @@ def _adopt_restored_volumes(observed: Observed) -> Decision | None:
         claim for claim in observed.claims if claim.cluster_uid and claim.cluster_id == parse_id(identity)
     ]
     return _adopt_next(replace(observed, claims=tuple(late_claims)), identity)
+
+
+def _adopt_former_volumes(context: Context) -> Decision | None:
+    """Take the volumes that this KVCluster had before it was deleted, unless another cluster has gone on."""
+    spec, observed = context.spec, context.observed
+    if (former_cluster := former_volumes(spec, observed)) is None:
+        return None
+    if (survey := volume_survey(spec, observed, former_cluster)) is not None:
+        if (finding := finding_of(survey, observed)) is None:
+            decision = run_survey(context, survey)
+            if not decision.reason.severity.is_problem:
+                return decision
+            return _foreign_volumes(context, f". Nobody knows if it has newer backups: {decision.message}")
+        if newer := [*finding.others, *not_ignored(finding.standbys, observed.ignored_standbys)]:
+            return _foreign_volumes(context, f". Since then, {', '.join(newer)} may have taken its place")
+    return _adopt_next(observed, former_cluster)
 
 
 def _adopt_next(observed: Observed, former_cluster: str) -> Decision | None:
@@ -139,8 +177,8 @@ def check_volumes(context: Context) -> Decision | None:
     observed, backup = context.observed, context.spec.backup
     if observed.workload is not None:
         return None
-    if foreign := [claim for claim in observed.claims if not context.volume(claim).is_own]:
-        return _foreign_volumes(context, foreign)
+    if context.own_claims != observed.claims:
+        return _foreign_volumes(context)
     is_lost = not observed.claims and observed.status.cluster_id is None and former_id(observed)
     if not is_lost or (backup and backup.has_auto_restore):
         return None
@@ -153,8 +191,9 @@ def check_volumes(context: Context) -> Decision | None:
     return wait(problem, Remedy(purpose, forget, outcome), reason=Reason.VOLUMES_MISSING)
 
 
-def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Decision:
+def _foreign_volumes(context: Context, doubt: str = "") -> Decision:
     observed = context.observed
+    foreign = [claim for claim in observed.claims if not context.volume(claim).is_own]
     claims_with_id_first = sorted(foreign, key=lambda claim: claim.cluster_id is None)
     former_cluster = next(
         (cluster for claim in claims_with_id_first if (cluster := _former_cluster(claim))), "unknown"
@@ -178,8 +217,10 @@ def _foreign_volumes(context: Context, foreign: Sequence[ObservedClaim]) -> Deci
     adopt = by_annotating(
         observed, "To continue with that cluster", names.ANNOTATION_ADOPT_VOLUMES, former_cluster
     )
-    problem = f"an earlier cluster of this name has left {what}{warning if may_be_copied else ''}"
-    decision = wait(problem, adopt, *_fresh_start_remedies(context, claims), reason=Reason.FOREIGN_VOLUME)
+    problem = f"an earlier cluster of this name has left {what}{warning if may_be_copied else doubt}"
+    # What looks like a successor may be a drill's copy, so don't offer to delete the real data for it.
+    others = () if doubt else _fresh_start_remedies(context, claims)
+    decision = wait(problem, adopt, *others, reason=Reason.FOREIGN_VOLUME)
     return replace(decision, advice=Advice(adoptVolumes=former_cluster, mayBeCopied=may_be_copied))
 
 

@@ -35,7 +35,7 @@ from kvoperator.model.conditions import ConditionType, Reason
 from kvoperator.model.names import ANNOTATION_RESTORE
 from kvoperator.model.observed import ClusterId, Observed, hex_id
 from kvoperator.model.pod_life import NODE_WAIT_S
-from kvoperator.model.restore import Failure, Phase, Progress
+from kvoperator.model.restore import FINAL_FAILURES, Phase, Progress
 from kvoperator.model.status import parse_id
 
 __all__ = [
@@ -115,14 +115,14 @@ def _failure(context: Context, progress: Progress) -> Mapping[str, Any] | None:
     """The error with which to abort the restore, or None to continue.
 
     An automatic restore (one without a request) has no old data to fall back on. So it keeps retrying, unless
-    a volume turns out to hold data or `spec.backup` no longer asks for it.
+    a volume turns out to hold data, the archive still grows, or `spec.backup` no longer asks for it.
     """
     observed, backup = context.observed, context.spec.backup
     runs = {pod.ordinal: pod.restore for pod in observed.pods if pod.restore.step == progress.phase}
     if backup is None or not (progress.request or backup.has_auto_restore):
         return {"error": "spec.backup was changed"}
     if not progress.request:
-        return next((run.result for run in runs.values() if run.result.get("code") == Failure.HAS_DATA), None)
+        return next((run.result for run in runs.values() if run.result.get("code") in FINAL_FAILURES), None)
     if problem := _abort_reason(context):
         return {"error": problem}
     if (first := runs.get(0)) and (first.result or first.is_running):

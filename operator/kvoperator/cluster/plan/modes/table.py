@@ -15,6 +15,7 @@ from kvoperator.cluster.plan.modes import (
     recovering,
     restore_request,
     restoring,
+    surveying,
 )
 from kvoperator.cluster.plan.modes.serving import (
     learners,
@@ -77,7 +78,9 @@ def _annotate_claims_last(context: Context) -> Decision | None:
 
 
 _OWNERSHIP_GATES: Final = (
+    ownership.wait_for_leftovers,
     copy.keep_copies_out,
+    surveying.end_survey,
     ownership.replace_restored_workload,
     ownership.adopt_volumes,
     ownership.refuse_foreign_objects,
@@ -123,6 +126,7 @@ MODES: Final = {
             founding.discard_unused_claims,
             ownership.check_volumes,
             founding.wait_for_restore,
+            surveying.check_archives,
         ),
         rules=(
             *_POD_RULES,

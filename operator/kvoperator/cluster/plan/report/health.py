@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from kvoperator.cluster.plan.decision import START_S, Context, Decision
 from kvoperator.cluster.plan.facts.access import is_service_closed
+from kvoperator.cluster.plan.facts.beginning import is_restoring
 from kvoperator.cluster.plan.facts.closure import awaits_archives, is_replaced
 from kvoperator.cluster.plan.facts.mode import Mode, pod_to_keep
 from kvoperator.cluster.plan.facts.network import network_hint, network_remedies
@@ -102,7 +103,8 @@ def _symptom(
     context: Context, decision: Decision, available: ConditionState, degraded: ConditionState
 ) -> Diagnosis | None:
     is_recovery_stuck = context.mode is Mode.RECOVERING and decision.remedies
-    if decision.reason.severity is Severity.NEEDS_PERSON or is_recovery_stuck:
+    is_survey_stuck = context.mode is Mode.FOUNDING and decision.reason.severity.is_problem
+    if decision.reason.severity is Severity.NEEDS_PERSON or is_recovery_stuck or is_survey_stuck:
         return decision.diagnosis  # only this message says what to do
     if available[0] is not True:
         return available[1]
@@ -121,9 +123,18 @@ def _planned_stop(context: Context, decision: Decision, *, is_available: bool) -
         return restore_diagnosis(context, decision)
     if decision.reason in HIBERNATION_REASONS:
         return decision.diagnosis
-    if is_available or context.spec.is_paused or status.cluster_id is None:
+    awaits_service = context.view.membership and ChildKind.CLIENT_SERVICE not in context.observed.children
+    if is_available or awaits_service or context.spec.is_paused or status.cluster_id is None:
         return None
     return _planned_start(context, decision)
+
+
+def _starts_together(context: Context) -> bool:
+    observed = context.observed
+    last_reason = observed.status.reason(ConditionType.AVAILABLE)
+    # Members on adopted volumes have their cluster ID before they run.
+    is_first_start = observed.workload is not None and context.now_s - observed.workload.created_s < START_S
+    return last_reason in _PLANNED_STOPS or (is_first_start and last_reason == Reason.BOOTSTRAPPING)
 
 
 def _planned_start(context: Context, decision: Decision) -> Diagnosis | None:
@@ -132,7 +143,7 @@ def _planned_start(context: Context, decision: Decision) -> Diagnosis | None:
     ordinals = list(observed.status.member_ids)
     starting = {ordinal for ordinal in ordinals if _is_starting(context, ordinal)}
     obstacle = next(filter(None, map(observed.obstacle, ordinals)), "")
-    if observed.status.reason(ConditionType.AVAILABLE) in _PLANNED_STOPS:
+    if _starts_together(context):
         # The first member may have run for minutes when the second gets its node.
         running = {pod.ordinal for pod in observed.pods if pod.is_running and not pod.cannot_stop}
         may_form_quorum = len(starting | running.intersection(ordinals)) >= quorum_of(len(ordinals))
@@ -175,13 +186,7 @@ def _available(context: Context, decision: Decision) -> ConditionState:
     # the Service exists, report the lost quorum. The Service may be waiting for authentication to be enabled,
     # which needs a quorum, so the status would otherwise say Bootstrapping forever.
     if observed.status.cluster_id is None or (not has_service and view.membership is not None):
-        # A new pod's name needs some seconds to appear in DNS.
-        is_early = observed.unresolved and not is_founder_unresponsive(context)
-        hint = "" if is_early else network_hint(context.spec, observed)
-        message = f"the cluster is being created: {decision.message}{hint}"
-        if is_founder_unresponsive(context) and not decision.remedies:
-            return False, advise(Reason.BOOTSTRAPPING, message, *network_remedies(context.spec, observed))
-        return False, Diagnosis(Reason.BOOTSTRAPPING, message, decision.remedies)
+        return False, _while_created(context, decision)
     if view.membership is not None:
         healthy = len(view.healthy_ids.intersection(view.voter_ids))
         return True, Diagnosis(
@@ -190,6 +195,18 @@ def _available(context: Context, decision: Decision) -> ConditionState:
     if context.mode is Mode.SERVING and decision.reason is Reason.VOLUMES_MISSING:
         return False, decision.diagnosis
     return _availability_without_quorum(context)
+
+
+def _while_created(context: Context, decision: Decision) -> Diagnosis:
+    observed = context.observed
+    # A new pod's name needs some seconds to appear in DNS.
+    is_early = observed.unresolved and not is_founder_unresponsive(context)
+    hint = "" if is_early else network_hint(context.spec, observed)
+    message = f"the cluster is being created: {decision.message}{hint}"
+    reason = Reason.RESTORING if is_restoring(context.spec, observed) else Reason.BOOTSTRAPPING
+    if is_founder_unresponsive(context) and not decision.remedies:
+        return advise(reason, message, *network_remedies(context.spec, observed))
+    return Diagnosis(reason, message, decision.remedies)
 
 
 def _availability_without_quorum(context: Context) -> ConditionState:
@@ -374,9 +391,10 @@ def _was_waking(context: Context) -> bool:
 
 
 def _waking_for_s(context: Context) -> float:
-    """For how long the cluster has been unavailable, not counting a restore."""
-    restore = context.observed.last_restore
-    return min(context.unavailable_s, context.now_s - restore.since_s if restore else inf)
+    """For how long the cluster has been unavailable, not counting a restore or the wait for its volumes."""
+    restore, workload = context.observed.last_restore, context.observed.workload
+    since_s = max(restore.since_s if restore else -inf, workload.created_s if workload else -inf)
+    return min(context.unavailable_s, context.now_s - since_s)
 
 
 def _is_starting(context: Context, ordinal: int) -> bool:

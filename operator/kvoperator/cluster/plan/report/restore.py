@@ -10,7 +10,12 @@ from typing import Any, Final
 
 from kvoperator.cluster.plan.decision import Context, Decision
 from kvoperator.cluster.plan.modes.restore_request import new_request, refusal
-from kvoperator.cluster.plan.remedies import by_deleting, by_recreating, by_renewing_identity
+from kvoperator.cluster.plan.remedies import (
+    by_deleting,
+    by_recreating,
+    by_renewing_identity,
+    by_surveying_again,
+)
 from kvoperator.cluster.plan.wanted_workload import restore_source
 from kvoperator.manifests.metadata import short_hash
 from kvoperator.model.advice import Diagnosis, Outcome, advise
@@ -18,7 +23,7 @@ from kvoperator.model.conditions import MAX_MESSAGE_LENGTH, Reason
 from kvoperator.model.messages import shortened
 from kvoperator.model.names import ANNOTATION_RESTORE
 from kvoperator.model.observed import Observed, ObservedPod, hex_id
-from kvoperator.model.restore import BEGINS_EMPTY, Phase, Progress
+from kvoperator.model.restore import BEGINS_EMPTY, Failure, Phase, Progress
 
 __all__ = ["failed_restore", "restore_diagnosis", "restore_section", "why_empty"]
 
@@ -75,6 +80,8 @@ def failed_restore(context: Context, pod: ObservedPod, problem: str) -> Diagnosi
     source = restore_source(spec, observed)[0] if observed.active_restore is None else None
     place = source or (spec.backup.target if spec.backup else None)
     remedies = by_renewing_identity(observed, place, pod.name) if "error" in pod.restore.result else []
+    if pod.restore.result.get("code") == Failure.STILL_WRITTEN:
+        remedies = [by_surveying_again(observed)]
     return advise(Reason.RESTORE_FAILED, problem, *remedies)
 
 

@@ -67,6 +67,7 @@ class FakeMembers:
                 data_bytes=world.data_bytes,
                 last_skip_s=world.skips_s.get(process.member_id, 0),
                 is_learner=member.is_learner,
+                has_login=world.accounts.is_enabled if cluster.leader == process.member_id else None,
                 **({"is_fenced": True, "own_fence": cluster.own_fence} if cluster.own_fence else {}),
                 # A linearizable read succeeds only if the member has all committed entries.
                 is_linearizable=(
