@@ -167,21 +167,20 @@ spec:
                         maxLength: 32
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
-                        x-kubernetes-validations:
-                          - rule: >-
-                              isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
-                              && quantity(string(self)).isLessThan(quantity('1Ei'))
-                            message: maxBytes must be a quantity of at least one byte, such as 10Mi
+                        # A quantity of one byte or more; the operator checks the exact value. Before 1.34, Kubernetes finds any CEL
+                        # rule too costly here, because it ignores the maxLength of an int-or-string.
+                        minimum: 1
+                        pattern: &some-bytes "^[+]?0*(\
+                          [1-9][0-9]*([.][0-9]*)?([kMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?|\
+                          [.]0*[1-9][0-9]*([kMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)|\
+                          [1-9][0-9]{3,}([.][0-9]*)?[mun])$"
                       maxBytesPerSecond:
                         description: Writes above this rate are delayed.
                         maxLength: 32
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
-                        x-kubernetes-validations:
-                          - rule: >-
-                              isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
-                              && quantity(string(self)).isLessThan(quantity('1Ei'))
-                            message: maxBytesPerSecond must be a quantity of at least one byte, such as 10Mi
+                        minimum: 1
+                        pattern: *some-bytes
                       reportOnly: {type: boolean, description: Only report usage; don't refuse or delay writes.}
                 login:
                   type: string

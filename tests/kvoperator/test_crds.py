@@ -59,7 +59,9 @@ ACCEPTED_CLUSTERS = [
 
 REFUSED_CLUSTERS = [
     pytest.param({"quotas": [{"prefix": "/a/*"}]}, "wildcards only at its end", id="quota-wildcard"),
-    pytest.param({"quotas": [{"prefix": "", "maxBytes": "500m"}]}, "at least one byte", id="quota-unit"),
+    pytest.param(
+        {"quotas": [{"prefix": "", "maxBytes": "500m"}]}, "maxBytes in body should match", id="quota-unit"
+    ),
     pytest.param({"quotas": [{"prefix": "a"}, {"prefix": "a"}]}, "Duplicate", id="quota-twice"),
     *(pytest.param({"replicas": n}, "replicas must be 1, 3, 5 or 7", id=f"replicas-{n}") for n in (2, 9)),
     pytest.param({"replicas": 0}, "To stop all members, set hibernated", id="replicas-0"),

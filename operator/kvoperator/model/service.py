@@ -56,10 +56,16 @@ def read_service(reader: Reader) -> ServiceSpec:
             raise SpecError(reader.path("annotations"), key, "a key outside the operator's own prefix")
     if service.source_ranges and service.type != "LoadBalancer":
         raise SpecError(reader.path("type"), service.type, "LoadBalancer if loadBalancerSourceRanges is set")
+    for name in service.extra_names:
+        try:
+            if ":" in name:
+                ipaddress.IPv6Address(name)
+        except ValueError:
+            raise SpecError(reader.path("extraNames"), name, "a host name or an IP address") from None
     for cidr in service.source_ranges:
         try:
             ipaddress.ip_network(cidr)
         except ValueError:
             path = reader.path("loadBalancerSourceRanges")
-            raise SpecError(path, cidr, "a range such as 10.0.0.0/8") from None
+            raise SpecError(path, cidr, "a range without host bits, such as 10.0.0.0/8") from None
     return service

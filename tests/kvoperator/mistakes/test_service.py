@@ -49,7 +49,7 @@ def test_all_fields_are_accepted(api_server: ApiServer) -> None:
     [
         ({"service": {"type": "ExternalName"}}, "service.type"),
         ({"service": {"loadBalancerSourceRanges": ["10.0.0.0/8"]}}, "loadBalancerSourceRanges"),
-        ({"service": {"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.1/8"]}}, "SourceRanges"),
+        ({"service": {"type": "LoadBalancer", "loadBalancerSourceRanges": ["10.0.0.0/33"]}}, "SourceRanges"),
         ({"service": {"annotations": {"kvcluster.dev/a": "b"}}}, "service.annotations"),
         ({"config": {"quotaCompaction": {"minRevisions": -1}}}, "quotaCompaction.minRevisions"),
         (pod(env=[{"name": "POD_NAME", "value": "a"}]), "env[0].name"),

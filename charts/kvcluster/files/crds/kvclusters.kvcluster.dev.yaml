@@ -697,21 +697,20 @@ spec:
                         maxLength: 32
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
-                        x-kubernetes-validations:
-                          - rule: >-
-                              isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
-                              && quantity(string(self)).isLessThan(quantity('1Ei'))
-                            message: maxBytes must be a quantity of at least one byte, such as 10Mi
+                        # A quantity of one byte or more; the operator checks the exact value. Before 1.34, Kubernetes finds any CEL
+                        # rule too costly here, because it ignores the maxLength of an int-or-string.
+                        minimum: 1
+                        pattern: &some-bytes "^[+]?0*(\
+                          [1-9][0-9]*([.][0-9]*)?([kMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)?|\
+                          [.]0*[1-9][0-9]*([kMGTPE]|[KMGTPE]i|[eE][-+]?[0-9]+)|\
+                          [1-9][0-9]{3,}([.][0-9]*)?[mun])$"
                       maxBytesPerSecond: &max-rate
                         description: Writes above this rate are delayed.
                         maxLength: 32
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
-                        x-kubernetes-validations:
-                          - rule: >-
-                              isQuantity(string(self)) && !quantity(string(self)).isLessThan(quantity('1'))
-                              && quantity(string(self)).isLessThan(quantity('1Ei'))
-                            message: maxBytesPerSecond must be a quantity of at least one byte, such as 10Mi
+                        minimum: 1
+                        pattern: *some-bytes
                       reportOnly: {type: boolean, description: Only report usage; don't refuse or delay writes.}
                 tls:
                   type: object
@@ -938,8 +937,10 @@ spec:
                         type: string
                         maxLength: 253
                         x-kubernetes-validations:
+                          # isIP and isCIDR need Kubernetes 1.31. The operator checks the rest of an IPv6 address.
                           - rule: >-
-                              isIP(self)
+                              (self + '.').matches('^((25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])[.]){4}$')
+                              || self.matches('^([0-9a-fA-F]{0,4}:){2,8}([0-9a-fA-F]{0,4}|[0-9.]{7,15})$')
                               || self.matches('^([*][.])?([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?[.])*[a-z]([-a-z0-9]{0,61}[a-z0-9])?$')
                             message: service.extraNames takes IP addresses and host names in lower case, without a port
                     loadBalancerSourceRanges:
@@ -952,9 +953,7 @@ spec:
                       items:
                         type: string
                         maxLength: 49
-                        x-kubernetes-validations:
-                          - rule: isCIDR(self) && cidr(self) == cidr(self).masked()
-                            message: service.loadBalancerSourceRanges takes ranges such as 10.0.0.0/8
+                        format: cidr # the operator checks that no host bits are set
                 networkPolicy:
                   type: object
                   default: {}
