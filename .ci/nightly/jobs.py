@@ -55,7 +55,7 @@ class Step:
 
     @property
     def command(self) -> str:
-        if self.is_on_kubernetes:
+        if self.is_on_kubernetes and not self.run:
             subjects = {Path(file).stem.removeprefix("test_") for file in self.files}
             workers = sum(not subjects.isdisjoint(group.split()) for group in self.groups)
             return f"$PYTEST -n {workers} --dist loadgroup -m nightly"

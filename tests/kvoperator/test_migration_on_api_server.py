@@ -1,17 +1,12 @@
 """`helm upgrade` and `helm rollback` with a real kube-apiserver. Helm changes the CRDs first."""
 
-import os
-import subprocess
-import sys
-from contextlib import contextmanager
-
 import pytest
 import yaml
 from kvoperator.cluster.migration import readable
 from kvtest.documents import ROOT
 from kvtest.operator import released
 from kvtest.operator.apiserver import BINARIES, binaries_present, running_api_server
-from kvtest.ports import free_port
+from kvtest.operator.installed import call, operator_of
 from kvtest.released.checkouts import unpack
 from kvtest.waiting import wait_until
 
@@ -91,35 +86,12 @@ def test_each_old_name_is_refused_with_the_new_one(api_server, validation):
     api_server.request("DELETE", existing)
 
 
-@contextmanager
-def operator_of(checkout, server, log):
-    env = os.environ | {
-        "KUBECONFIG": str(server.kubeconfig()),
-        "PYTHONPATH": f"{checkout / 'operator'}:{checkout / 'node'}",
-        "KVOPERATOR_NODE_IMAGE": "kvcluster-node:test",
-        "KVOPERATOR_AGENT_IMAGE": "kvcluster-operator:test",
-        "KVOPERATOR_HTTP_PORT": str(free_port()),
-        "POD_NAMESPACE": "default",
-    }
-    command = [sys.executable, "-m", "kvoperator", "run"]
-    with (
-        log.open("wb") as output,
-        subprocess.Popen(command, env=env, stdout=output, stderr=output) as process,
-    ):
-        try:
-            yield
-        finally:
-            process.terminate()
-            print(log.read_text()[-3000:])
-
-
 @pytest.mark.skipif(
     not (binaries_present() and (BINARIES / "helm").exists()), reason="needs the test cluster's tools"
 )
 def test_objects_outlast_an_upgrade_and_a_rollback(tmp_path):
     def helm(*arguments):
-        command = [BINARIES / "helm", "--kubeconfig", server.kubeconfig(), *arguments]
-        subprocess.run(command, check=True)
+        call(server, "helm", *arguments)
 
     def read(plural, name, version="v1beta1"):
         return server.request("GET", path_of(plural, name, version))

@@ -1,13 +1,9 @@
 """Tests of the images. Those that need Docker run under `tests/tools/kube/kube with-docker`."""
 
 import os
-import sys
 
 import pytest
 from kvtest.containers import ETCD_IMAGE, sh
-from kvtest.documents import ROOT
-
-sys.path.append(str(ROOT / "tests/tools/kube"))
 
 
 @pytest.fixture(scope="session")

@@ -128,7 +128,11 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
 
 @contextlib.contextmanager
 def running_api_server(
-    store: Sequence[str] = (), flags: Sequence[str] = (), *, like: ApiServer | None = None
+    store: Sequence[str] = (),
+    flags: Sequence[str] = (),
+    *,
+    like: ApiServer | None = None,
+    program: Path | None = None,
 ) -> Iterator[ApiServer]:
     """Start kube-apiserver in its own directory. Stop it and delete everything at the end.
 
@@ -136,6 +140,7 @@ def running_api_server(
         store: Client URLs of the store to use. If empty, an etcd is started and stopped too.
         flags: Further flags of the API server.
         like: A server whose token and certificate this one gets, to take over its clients.
+        program: The kube-apiserver of another version.
     """
     directory = Path(tempfile.mkdtemp(prefix="kvcluster-apiserver-"))
     with contextlib.ExitStack() as stack:
@@ -159,7 +164,7 @@ def running_api_server(
             shutil.copytree(like.ca_file.parent, directory / "pki")
         (directory / "tokens.csv").write_text(f'{token},test,test,"system:masters"\n')
         server = start(
-            str(BINARIES / os.environ.get("KVTEST_API_SERVER", "kube-apiserver")),
+            str(program or BINARIES / os.environ.get("KVTEST_API_SERVER", "kube-apiserver")),
             f"--etcd-servers={','.join(store)}",
             f"--cert-dir={directory / 'pki'}",
             "--bind-address=127.0.0.1",

@@ -28,10 +28,11 @@ DEBIAN_PACKAGES = (
     "python3-venv",
     "runc",
 )
-PACKAGED_PROGRAMS = (
-    *("kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet"),
-    *("kubectl", "helm", "coredns"),
-)
+CONDA_PACKAGES = {
+    "kubernetes": ("kubernetes-server", "kubernetes-node", "kubernetes-client"),
+    "helm": ("kubernetes-helm",),
+    "coredns": ("coredns",),
+}
 #: Without optimisation and debug data, the compiler needs much less time.
 QUICK_BUILD = "-gcflags=all=-N -l -dwarf=false"
 _PROMETHEUS_OPERATOR = "github.com/prometheus-operator/prometheus-operator"
@@ -71,15 +72,33 @@ def build() -> None:
 
 
 def install_packaged() -> None:
-    """Fetch Kubernetes, helm and CoreDNS, unless these versions are there."""
-    installed, wanted = layout.PACKAGED / "installed", " ".join(layout.CONDA_PACKAGES)
-    if installed.exists() and installed.read_text() == wanted:
-        return
-    _install_from_conda(layout.PACKAGED, *layout.CONDA_PACKAGES)
-    for name in PACKAGED_PROGRAMS:
-        (layout.BIN / name).unlink(missing_ok=True)
-        (layout.BIN / name).symlink_to(layout.PACKAGED / "bin" / name)
-    installed.write_text(wanted)
+    """Fetch CoreDNS, and the oldest, the newest and the chosen version of Kubernetes and helm."""
+    for name, chosen, known in (
+        ("kubernetes", layout.KUBERNETES_VERSION, layout.KUBERNETES_VERSIONS),
+        ("helm", layout.HELM_VERSION, layout.HELM_VERSIONS),
+        ("coredns", layout.COREDNS_VERSION, (layout.COREDNS_VERSION,)),
+    ):
+        for version in (chosen, known[0], known[-1]):
+            _install_version(name, version)
+        layout.BIN.mkdir(exist_ok=True)
+        for program in layout.packaged(name, known[-1]).iterdir():
+            if (link := layout.BIN / program.name).resolve() != program.resolve():
+                link.unlink(missing_ok=True)
+                link.symlink_to(program)
+
+
+def build_all_versions() -> None:
+    """Fetch each minor version of Kubernetes. Only nightly tests need those between the two ends."""
+    with locked("build"):
+        for version in layout.KUBERNETES_VERSIONS:
+            _install_version("kubernetes", version)
+
+
+def _install_version(name: str, version: str) -> None:
+    prefix = layout.packaged(name, version).parent
+    if not (installed := prefix / "installed").exists():
+        _install_from_conda(prefix, *(f"{package}={version}" for package in CONDA_PACKAGES[name]))
+        installed.touch()
 
 
 def _install_from_conda(prefix: Path, *packages: str) -> None:

@@ -5,7 +5,7 @@
     kube build [etcd]        fetch or compile the lab's programs; or etcd alone
     kube build etcd37        compile the server of etcd 3.7, which some tests and the benchmarks need
     kube build cert-manager  compile cert-manager's controllers, which only a nightly test needs
-    kube build firewall | monitoring | flux | newest-api-server | docker | kind
+    kube build firewall | monitoring | flux | all-versions | newest-api-server | docker | kind
                              compile or fetch what these nightly tests need
     kube system DIR SUITE PACKAGE...
                              make a file system of Debian with these packages, unless DIR exists
@@ -14,6 +14,7 @@
                              boot it and wait until every node is Ready; CMD stands in
                              for etcd and is started with etcd's flags; D is how often the
                              API server compacts it; --firewall enforces NetworkPolicies
+    kube is-up               fail unless it runs, in the chosen version
     kube image DIR TAG [--target T] [--build-arg NAME=VALUE] [--volume FROM:TO] [--no-load]
                              build DIR/Dockerfile and load it into every node as TAG
     kube load ARCHIVE TAG    load a release's OCI archive into every node as TAG
@@ -43,7 +44,8 @@
 
 Needs root, cgroup v1 or v2, Go and some Debian packages, which `packages` prints.  KUBE_DIR
 (default /var/tmp/kube) holds the binaries and the state.  No traffic leaves the
-namespaces: they have no way out.
+namespaces: they have no way out.  KUBE_VERSION and HELM_VERSION choose other versions than
+the newest: `oldest`, or one that conda-forge has.
 """
 
 import argparse
@@ -57,6 +59,7 @@ from pathlib import Path
 from kubelab import addons, cgroups, control_plane, docker, images, keys, kind, layout, network, nodes, shell
 from kubelab.binaries import (
     build,
+    build_all_versions,
     build_cert_manager,
     build_etcd,
     build_etcd37,
@@ -108,6 +111,7 @@ def up(
         down()
     for directory in (layout.LOGS, layout.PIDS, layout.NODES):
         directory.mkdir(parents=True)
+    layout.RUNNING_VERSION.write_text(layout.KUBERNETES_VERSION)
     if has_firewall:
         build_firewall()
         layout.HAS_FIREWALL.touch()
@@ -125,6 +129,14 @@ def up(
     nodes.start_proxy("control", node=names[0], netns=layout.CONTROL_NETNS)
     addons.start_addons()
     say(f"ready; KUBECONFIG is {layout.ADMIN_KUBECONFIG}; use `kube exec`")
+
+
+def is_up() -> bool:
+    return (
+        layout.RUNNING_VERSION.exists()
+        and layout.RUNNING_VERSION.read_text() == layout.KUBERNETES_VERSION
+        and control_plane.kubectl("get", "--raw", "/readyz", check=False).startswith("ok")
+    )
 
 
 def down() -> None:
@@ -185,11 +197,13 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(required=True, metavar="command")
 
     commands.add_parser("check").set_defaults(run=lambda _: check())
+    commands.add_parser("is-up").set_defaults(run=lambda _: sys.exit(not is_up()))
     commands.add_parser("packages").set_defaults(run=lambda _: print(*missing_packages()))
 
     command = commands.add_parser("build")
     builds = {None: build, "etcd": build_etcd, "etcd37": build_etcd37, "cert-manager": build_cert_manager}
     builds |= {"newest-api-server": build_newest_api_server, "docker": docker.build, "kind": kind.build}
+    builds |= {"all-versions": build_all_versions}
     builds |= {"firewall": build_firewall, "monitoring": build_monitoring, "flux": build_flux}
     command.add_argument("only", nargs="?", choices=[name for name in builds if name])
     command.set_defaults(run=lambda arguments: builds[arguments.only]())

@@ -9,7 +9,7 @@ import shlex
 import subprocess
 
 from kubelab import layout
-from kubelab.layout import BIN, PKI, STATE
+from kubelab.layout import BIN, KUBERNETES, PKI, STATE
 from kubelab.shell import LabError, inside, start, stop, wait
 
 DEFAULT_STORE = f"{BIN}/etcd --unsafe-no-fsync --log-level warn"
@@ -29,7 +29,7 @@ def start_control_plane(store_command: str | None, store_members: int, compactio
     start_controllers(is_hurried=True)
     start(
         "kube-scheduler",
-        *(BIN / "kube-scheduler", "--kubeconfig", STATE / "scheduler.kubeconfig"),
+        *(KUBERNETES / "kube-scheduler", "--kubeconfig", STATE / "scheduler.kubeconfig"),
         *("--leader-elect=false", "--bind-address", "127.0.0.1"),
     )
 
@@ -39,7 +39,7 @@ def start_controllers(*, is_hurried: bool) -> None:
     stop("kube-controller-manager")
     start(
         "kube-controller-manager",
-        *(BIN / "kube-controller-manager", "--kubeconfig", STATE / "controller-manager.kubeconfig"),
+        *(KUBERNETES / "kube-controller-manager", "--kubeconfig", STATE / "controller-manager.kubeconfig"),
         *("--service-account-private-key-file", PKI / "sa.key", "--root-ca-file", PKI / "ca.crt"),
         *("--cluster-signing-cert-file", PKI / "ca.crt", "--cluster-signing-key-file", PKI / "ca.key"),
         *("--use-service-account-credentials", "--leader-elect=false", "--bind-address", "127.0.0.1"),
@@ -76,7 +76,7 @@ def _member_urls(index: int) -> tuple[str, str]:
 def _start_api_server(compaction_interval: str) -> None:
     start(
         "kube-apiserver",
-        *(BIN / "kube-apiserver", "--etcd-servers", ",".join(store_urls())),
+        *(KUBERNETES / "kube-apiserver", "--etcd-servers", ",".join(store_urls())),
         *("--etcd-compaction-interval", compaction_interval),
         *("--bind-address", layout.CONTROL_ADDRESS, "--advertise-address", layout.CONTROL_ADDRESS),
         *("--secure-port", "6443", "--client-ca-file", PKI / "ca.crt"),
@@ -108,7 +108,7 @@ def kubectl(*arguments: str, check: bool = True, stdin: str | None = None) -> st
     done = subprocess.run(
         [
             *inside(layout.CONTROL_NETNS),
-            *(str(BIN / "kubectl"), "--kubeconfig", str(layout.ADMIN_KUBECONFIG), *arguments),
+            *(str(KUBERNETES / "kubectl"), "--kubeconfig", str(layout.ADMIN_KUBECONFIG), *arguments),
         ],
         input=stdin,
         capture_output=True,

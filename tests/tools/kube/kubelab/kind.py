@@ -33,14 +33,14 @@ def make_images(folder: Path, *more: str, has_dns: bool) -> None:
     (context / "version").write_text(f"v{VERSION}\n")
 
     def make(target: str, tag: str, *options: str) -> str:
-        programs = f"--build-context=kubernetes={layout.PACKAGED}/bin"
+        programs = f"--build-context=kubernetes={layout.KUBERNETES}"
         run("docker", "build", programs, f"--target={target}", f"--tag={tag}", *options, context)
         return tag
 
     make("node", NODE_IMAGE)
     listing = ("images", "list", f"--kubernetes-version=v{VERSION}", "--image-repository=localhost")
     tags = [make("pause", layout.PAUSE_IMAGE), *more]
-    for tag in run(layout.PACKAGED / "bin/kubeadm", "config", *listing).split():
+    for tag in run(layout.KUBERNETES / "kubeadm", "config", *listing).split():
         name = tag.removeprefix("localhost/").partition(":")[0]
         if name in _COMPONENTS:
             tags.append(make("component", tag, f"--build-arg=PROGRAM={name}"))

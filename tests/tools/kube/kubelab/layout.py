@@ -13,7 +13,6 @@ SOURCES = Path(__file__).resolve().parent.parent
 
 ROOT = Path(os.environ.get("KUBE_DIR", "/var/tmp/kube"))
 BIN = ROOT / "bin"
-PACKAGED = ROOT / "packaged"
 IMAGES = ROOT / "images"
 STATE = ROOT / "state"
 PKI = STATE / "pki"
@@ -23,18 +22,32 @@ NODES = STATE / "nodes"
 VOLUMES = STATE / "volumes"
 ADMIN_KUBECONFIG = STATE / "admin.kubeconfig"
 POD_DELAYS = STATE / "pod-delays"
+RUNNING_VERSION = STATE / "version"
 HAS_FIREWALL = STATE / "has-firewall"
+"""This file exists if the nodes enforce NetworkPolicies."""
 #: Exists if the kernel has loaded br_netfilter.
 BRIDGE_FILTER = Path("/proc/sys/net/bridge")
-"""This file exists if the nodes enforce NetworkPolicies."""
 
-KUBERNETES_VERSION = os.environ.get("KUBE_VERSION", "1.34.3")
-"""By default, the newest that conda-forge has. Use another ``KUBE_DIR`` to keep both."""
-CONDA_PACKAGES = (
-    *(f"kubernetes-{part}={KUBERNETES_VERSION}" for part in ("server", "node", "client")),
-    "kubernetes-helm=3.19.0",
-    "coredns=1.8.4",
-)
+KUBERNETES_VERSIONS = ("1.29.4", "1.30.3", "1.31.4", "1.32.3", "1.33.4", "1.34.3")
+"""Each minor version, from the oldest that the charts allow to the newest that conda-forge has."""
+HELM_VERSIONS = ("3.19.0", "4.2.0")
+COREDNS_VERSION = "1.8.4"
+
+
+def packaged(name: str, version: str) -> Path:
+    """The folder with the programs of `kubernetes`, `helm` or `coredns`. `BIN` links to the newest."""
+    return ROOT / "conda" / f"{name}-{version}" / "bin"
+
+
+def _chosen(variable: str, versions: tuple[str, ...]) -> str:
+    """The version that a variable names: `oldest`, or one that conda-forge has. By default, the newest."""
+    wanted = os.environ.get(variable) or versions[-1]
+    return versions[0] if wanted == "oldest" else wanted
+
+
+KUBERNETES_VERSION = _chosen("KUBE_VERSION", KUBERNETES_VERSIONS)
+KUBERNETES = packaged("kubernetes", KUBERNETES_VERSION)
+HELM_VERSION = _chosen("HELM_VERSION", HELM_VERSIONS)
 PROMETHEUS = "prometheus=2.34.0"
 PROVISIONER = "github.com/rancher/local-path-provisioner@v0.0.30"
 _PYTHON = ("python3-pip",)

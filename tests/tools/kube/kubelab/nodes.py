@@ -37,18 +37,36 @@ def create_node(name: str) -> None:
 def start_node(name: str) -> None:
     home = layout.NODES / name
     network.plug(name, connected=True)
-    start(f"{name}-containerd", "containerd", "--config", home / "containerd.toml", netns=name)
+    containerd = ("containerd", "--config", home / "containerd.toml")
+    start(f"{name}-containerd", *_with_own_logs(home), *containerd, netns=name)
     socket = home / "run" / "containerd.sock"
     wait(f"{name}'s containerd", lambda: succeeds("ctr", "-a", socket, "version"))
     images.load_own_images(name)
     start(
         f"{name}-kubelet",
+        *_with_own_logs(home),
         *_with_own_files(home),
-        *(layout.BIN / "kubelet", "--kubeconfig", layout.STATE / f"{name}.kubeconfig"),
+        *(layout.KUBERNETES / "kubelet", "--kubeconfig", layout.STATE / f"{name}.kubeconfig"),
         *("--config", home / "kubelet.json", "--root-dir", home / "kubelet"),
         *("--hostname-override", name, "--node-ip", layout.node_address(layout.node_index(name))),
         netns=name,
     )
+
+
+def _with_own_logs(home: Path) -> list[str]:
+    """The prefix that gives a node its own /var/log, if its kubelet is too old to know `podLogsDir`.
+
+    In a shared folder, each kubelet would delete the logs of the other nodes' pods.
+    """
+    if not layout.KUBERNETES_VERSION.startswith("1.29."):
+        return []
+    script = f"""
+        mkdir -p {home}/log
+        mount --make-slave "$(findmnt -fno TARGET -T /var/log)"
+        mount --bind {home}/log /var/log
+        exec "$@"
+    """
+    return ["unshare", "--mount", "--propagation=unchanged", "sh", "-ec", script, "sh"]
 
 
 def _with_own_files(home: Path) -> list[str]:
@@ -95,7 +113,13 @@ def start_proxy(name: str, *, node: str, netns: str) -> None:
     """Start kube-proxy. The node must exist, because kube-proxy waits long before it looks again."""
     start(
         f"{name}-proxy",
-        *(layout.BIN / "kube-proxy", "--config", layout.STATE / "proxy.json", "--hostname-override", node),
+        *(
+            layout.KUBERNETES / "kube-proxy",
+            "--config",
+            layout.STATE / "proxy.json",
+            "--hostname-override",
+            node,
+        ),
         netns=netns,
     )
 

@@ -103,7 +103,8 @@ def inside(netns: str) -> list[str]:
 
 def environment() -> dict[str, str]:
     """The environment of the lab's programs. Go collects garbage less often, because CPU time is scarce."""
-    return {"GOGC": "300", **os.environ, "PATH": f"{layout.BIN}:{os.environ['PATH']}"}
+    path = (layout.KUBERNETES, layout.packaged("helm", layout.HELM_VERSION), layout.BIN, os.environ["PATH"])
+    return {"GOGC": "300", **os.environ, "PATH": ":".join(map(str, path))}
 
 
 def start(
