@@ -723,7 +723,7 @@ spec:
                     - rule: has(self.managed) || has(self.issuerRef) || has(self.client) || has(self.peer)
                       message: tls needs both client and peer, or managed. For a cluster without TLS, set managed to false
                     - rule: "!(has(self.issuerRef) || (has(self.managed) && self.managed)) || !(has(self.client) || has(self.operator))"
-                      message: tls.managed and tls.issuerRef take no Secrets. Remove one or the other
+                      message: tls.managed and tls.issuerRef take no Secrets. Remove the Secrets, or set managed to false and remove issuerRef
                     - rule: "!has(self.issuerRef) || !has(self.managed) || self.managed"
                       message: tls.issuerRef needs tls.managed to be true or absent
                     - rule: has(self.client) == has(self.peer)

@@ -55,6 +55,8 @@ class PassHistory:
     """When the operator began to delete the cluster's objects."""
     annotated: tuple[object, float] = (None, -inf)
     """The annotations that the operator last patched on the KVCluster, and when."""
+    release_failed_s: float = -inf
+    """When the operator last failed to give up its fields in the spec."""
     meets_floor: bool = False
     """The members have answered that they are new enough."""
     is_migrated: bool = False

@@ -23,6 +23,7 @@ from kvoperator.base.kind import Guard, Tools
 from kvoperator.base.patch import merge_patch
 from kvoperator.clients.events import Event
 from kvoperator.clients.kube import CLAIMS, CLUSTERS, NETWORK_POLICIES, PODS, SNAPSHOTS, KubeApi, Manifest
+from kvoperator.cluster.authors import LAST_APPLIED, release_spec, with_renamed_fields
 from kvoperator.cluster.lanes.readers.plan import Readers
 from kvoperator.cluster.memory import PassHistory
 from kvoperator.cluster.observe import observe, observe_objects
@@ -67,6 +68,14 @@ _NEW_NAMES: Final[Mapping[str, tuple[str, Callable[[Any], object]]]] = {
     "repair.lostNodeTimeout": ("repair.lostNodeTimeoutSeconds", lambda text: round(parse_duration_s(text))),
 }
 """Each old name, the new one, and how the value is converted. The CRD of 0.10.0 has checked the values."""
+_RENAMES: Final = (
+    *((old, new) for old, (new, _) in _NEW_NAMES.items()),
+    *((f"image.{old}", "version") for old in ("tag", "digest")),
+    *(
+        ("config.autoCompaction.retention", f"config.autoCompaction.{new}")
+        for new in ("retentionSeconds", "retentionRevisions")
+    ),
+)
 _NEW_TIMES: Final = {"startedAt": "startTime", "completedAt": "completionTime"}
 
 
@@ -92,11 +101,13 @@ async def migrate_snapshot(kube: KubeApi, guard: Guard, snapshot: Manifest) -> b
 
 
 async def migrate_cluster(tools: Tools, cluster: Manifest, history: PassHistory) -> bool:
-    """Rewrite the spec if it needs that. Return whether the pass must begin again.
+    """Rewrite the spec, or who manages its fields. Return whether the pass must begin again.
 
     Raises:
         SpecError: the spec contradicts itself, or Kubernetes refuses the new one.
     """
+    if await release_spec(tools, cluster, history):
+        return True
     if history.is_migrated:
         return False
     reader = Reader(cluster["spec"], "spec")
@@ -116,11 +127,11 @@ async def migrate_cluster(tools: Tools, cluster: Manifest, history: PassHistory)
     await tools.guard.confirm(is_harmless=True)
     try:
         await _keep_pods(tools, cluster)
-        await tools.cache.patch(
+        written = await tools.cache.patch(
             CLUSTERS,
             observed.namespace,
             observed.name,
-            {"spec": patch},
+            {"spec": patch, **_renamed_last_applied(cluster, patch)},
             resource_version=observed.resource_version,
         )
     except (KubeConflictError, KubeNotFoundError):
@@ -128,6 +139,7 @@ async def migrate_cluster(tools: Tools, cluster: Manifest, history: PassHistory)
     except KubeRefusedError as error:
         requirement = f"patched with {json.dumps(patch)}, which the operator may not do: {error}"
         raise SpecError("spec", None, requirement) from error
+    await release_spec(tools, with_renamed_fields(cluster, written, _RENAMES), history)
     message = f"the spec was patched for this operator. Do the same in your manifest: {json.dumps(patch)}"
     await tools.events.post(cluster, Event(reason="SpecMigrated", message=message, is_warning=True))
     return True
@@ -144,6 +156,27 @@ def readable(cluster: Manifest) -> Manifest:
     _rename_retention(spec)
     _drop_disabled_tls(spec)
     return {**cluster, "spec": spec}
+
+
+def _renamed_last_applied(cluster: Manifest, patch: Manifest) -> Manifest:
+    """The metadata with which `kubectl apply` removes a renamed field once it has left the manifest."""
+    # Anybody may write anything into the annotation.
+    with suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        applied = json.loads(_annotations(cluster)[LAST_APPLIED])
+        spec = deepcopy(applied["spec"])
+        for old, new in _RENAMES:
+            if _value_at(spec, old) is not None and (value := _value_at(patch, new)) is not None:
+                _set_default(spec, new, value)
+        if spec != applied["spec"]:
+            return {"metadata": {"annotations": {LAST_APPLIED: json.dumps({**applied, "spec": spec})}}}
+    return {}
+
+
+def _value_at(values: Manifest, path: str) -> object:
+    *sections, name = path.split(".")
+    for section in sections:
+        values = values.get(section) or {}
+    return values.get(name)
 
 
 def _set_default(values: Manifest, path: str, value: object) -> None:

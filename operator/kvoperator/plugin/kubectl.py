@@ -19,6 +19,8 @@ CLUSTERS: Final = f"kvclusters.{VERSION}.{GROUP}"
 SNAPSHOTS: Final = f"kvsnapshots.{VERSION}.{GROUP}"
 USERS: Final = f"kvusers.{VERSION}.{GROUP}"
 
+_AS_PLUGIN: Final = f"--field-manager={PLUGIN_FIELD_MANAGER}"
+"""The operator takes a KVCluster's spec away from this manager, so that no later apply conflicts with it."""
 _SHOW_STDERR_AFTER_S: Final = 3.0
 """Show kubectl's stderr if it runs longer than this: a login plugin may be prompting the user."""
 _LOG_LINE: Final = re.compile(r"[EWI]\d{4} [\d:.]+ +\d+ \S+\] ")
@@ -107,13 +109,15 @@ class Kubectl:
         return self._objects("get", kind, "--output=json", *options)
 
     def create(self, manifest: Json, *options: str) -> Json:
-        return self._objects("create", "--filename=-", "--output=json", *options, stdin=manifest)[0]
+        return self._objects("create", "--filename=-", "--output=json", _AS_PLUGIN, *options, stdin=manifest)[
+            0
+        ]
 
-    def patch(self, kind: str, live: Json, change: Json, manager: str = PLUGIN_FIELD_MANAGER) -> Json:
+    def patch(self, kind: str, live: Json, change: Json) -> Json:
         """Merge-patch the object. The uid in the patch makes it fail if the object was recreated."""
         metadata = live["metadata"]
         patch = json.dumps({**change, "metadata": {**change.get("metadata", {}), "uid": metadata["uid"]}})
-        options = ("--type=merge", "-p", patch, "--output=json", f"--field-manager={manager}")
+        options = ("--type=merge", "-p", patch, "--output=json", _AS_PLUGIN)
         return self._objects("patch", kind, metadata["name"], *options)[0]
 
     def _objects(self, *arguments: str, stdin: object = None) -> list[Json]:

@@ -13,7 +13,7 @@ from kvoperator.model.names import ANNOTATION_RETRY
 from kvoperator.model.upgrade import UpgradePhase
 from kvoperator.plugin.cluster import Cluster, is_pod_ready
 from kvoperator.plugin.commands import as_quoted
-from kvoperator.plugin.kubectl import CLUSTERS, Json, at
+from kvoperator.plugin.kubectl import Json, at
 from kvoperator.plugin.options import CLUSTER_ARGUMENT
 from kvoperator.plugin.requests import check_not_reverted, new_token
 from kvoperator.plugin.session import plugin_session
@@ -136,7 +136,6 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
     cluster = plugin_session().choose(name)
     follow = cluster.status("follow") or {}
     if follow.get("phase") == Phase.PROMOTED:
-        _leave_promotion_to_flux(cluster)
         write_line(f"{cluster} is already promoted. {_lag_text(follow)}")
         return
     if not cluster.spec.get("follow"):
@@ -159,22 +158,9 @@ def promote(name: str | None, force: bool, yes: bool, wait: WaitOptions) -> None
 
     hint = "" if force else "\nIf the source is gone, add --force."
     if done := wait.for_cluster(cluster, is_done, hint):
-        _leave_promotion_to_flux(done)
         write_line(f"Promoted {done} at revision {done.status('follow', 'revision')}. It accepts writes now.")
         if force:
             write_line(_lag_text(done.status("follow")))
-
-
-def _leave_promotion_to_flux(cluster: Cluster) -> None:
-    """Give `spec.follow.promote` to kubectl's own field manager, so that a Kustomization may remove it.
-
-    It has done its work. If it stayed, a commit that removes `spec.follow` would leave an invalid rest.
-    """
-    mode = at(cluster.spec, "follow", "promote")
-    if mode and at(cluster.live, "metadata", "labels", "kustomize.toolkit.fluxcd.io/name"):
-        for value in (None, mode):
-            change = {"spec": {"follow": {"promote": value}}}
-            cluster.kubectl.patch(CLUSTERS, cluster.live, change, manager="kubectl-patch")
 
 
 def _lag_text(follow: Json) -> str:

@@ -330,24 +330,6 @@ def test_a_request_is_the_plugins_own_even_if_a_manifest_has_set_it(apps: Namesp
     assert managers(apps, name) == {"kvcluster-plugin"}
 
 
-def test_a_promotion_survives_flux_only_until_it_is_done(apps: Namespace) -> None:
-    metadata = {"name": "demo", "labels": {"kustomize.toolkit.fluxcd.io/name": "stores"}}
-    apps.create(
-        "KVCluster", "demo", metadata=metadata, spec={"follow": {"endpoints": ["http://a.invalid:1"]}}
-    )
-    apps.report(follow={"phase": "Following", "revision": 7})
-
-    def promote() -> None:
-        assert managers(apps, "promote") == {"kvcluster-plugin"}
-        apps.report(follow={"phase": "Promoted"})
-
-    apps.succeeds("promote --yes", promote)
-    assert (apps.live()["spec"]["follow"]["promote"], managers(apps, "promote")) == (
-        "Switch",
-        {"kubectl-patch"},
-    )
-
-
 def test_a_command_fails_at_once_if_a_manifest_undoes_it(apps: Namespace) -> None:
     in_git = {"annotations": {f"kvcluster.dev/{name}": "old" for name in ("restartedAt", "backup-now")}}
     spec = {"hibernated": False, "backup": {"target": {"pvc": {"claimName": "backups"}}}}

@@ -82,7 +82,8 @@ def run(world: World, remedy: Mapping[str, str]) -> None:
             case ["kubectl", "annotate", "kvcluster", "demo", annotation, *_]:
                 key, _, value = annotation.removesuffix("-").partition("=")
                 kubectl_annotate(world, key, value or None)
-            case ["kubectl", "patch", "kvcluster", "demo", "--type=merge", "-p", patch]:
+            case ["kubectl", "patch", "kvcluster", "demo", manager, "--type=merge", "-p", patch]:
+                assert manager == "--field-manager=kvcluster-plugin"
                 _patch(world, json.loads(patch))
             case ["kubectl", "label", "pvc", name, label]:
                 _label(world, name, *label.split("="))

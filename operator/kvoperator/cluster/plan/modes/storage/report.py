@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from kvoperator.cluster.plan.decision import Context, Decision
 from kvoperator.cluster.plan.remedies import by_patch, by_request
+from kvoperator.model import names
 from kvoperator.model.advice import Diagnosis, advise
 from kvoperator.model.causes import means_missing_class, means_not_expandable, means_quota_exceeded
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
@@ -109,8 +110,8 @@ def _with_advice(observed: Observed, problem: str) -> str:
     """Append a helpful command if the cause is a ResourceQuota or a missing storage class."""
     if "must specify" in problem:
         return (
-            f"{problem}. Set these in spec.resources: kubectl edit kvcluster {observed.name} "
-            f"-n {observed.namespace}"
+            f"{problem}. Set these in spec.resources, also in your manifest: kubectl edit kvcluster "
+            f"{observed.name} -n {observed.namespace} --field-manager={names.PLUGIN_FIELD_MANAGER}"
         )
     if means_quota_exceeded(problem):
         return f"{problem}. To see or raise the quota: kubectl edit resourcequota -n {observed.namespace}"
