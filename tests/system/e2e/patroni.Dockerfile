@@ -9,4 +9,5 @@ RUN dpkg-divert --no-rename /usr/sbin/make-ssl-cert && ln -s /bin/true /usr/sbin
       patroni postgresql python3-etcd python3-dnspython \
  && ln -s /usr/lib/postgresql/*/bin /postgresql && usermod --uid 999 --non-unique postgres
 ENV PATH=/postgresql:/usr/bin:/bin
-USER 999:999
+# As in Patroni's own images. With runAsNonRoot, a kubelet refuses a name unless the pod has runAsUser.
+USER postgres
