@@ -464,7 +464,7 @@ def test_an_uninstall_keeps_the_cluster_and_its_users(fleet: Fleet, shop: JsonOb
     pods, user = CHARTED.pod_uids(), SHOP.get("kvuser", f"{CHARTED.name}-orders")["metadata"]
     FLUX.patch("kustomization", "flux-system", {"spec": {"suspend": True}})
     SHOP.kubectl("delete", "helmrelease", "store", timeout_s=STEP_S)
-    assert run(("helm", "list", "--all", "--short", "-n", SHOP.namespace), timeout_s=60) == ""
+    assert not SHOP.list("secrets", "owner=helm")
     assert kvctl("orders", "put", "/orders/later", "1") == "OK"
     FLUX.patch("kustomization", "flux-system", {"spec": {"suspend": False}})
     fleet.upgrade()

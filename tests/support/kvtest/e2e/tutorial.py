@@ -84,6 +84,7 @@ def install_operator(release: Release, folder: Path) -> None:
 
 
 def _lines(text: str) -> list[str]:
+    text = text.replace(" deleted from default namespace", " deleted")  # as kubectl says it before 1.34
     for name, pattern in _VARYING.items():
         text = re.sub(pattern, name, text)
     return [" ".join(line.split()) + "\n" for line in text.splitlines()]
