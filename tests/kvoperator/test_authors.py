@@ -7,6 +7,7 @@ import pytest
 from kvoperator.clients.kube import CLUSTERS
 from kvoperator.cluster.authors import LAST_APPLIED
 from kvoperator.errors import KubeRefusedError
+from kvtest.operator import advice
 from kvtest.operator.mistakes import settled, the_cluster, turns
 
 
@@ -53,6 +54,15 @@ async def test_a_policy_that_prevents_that_holds_up_nothing(is_refused, monkeypa
     await turns(world, 80)
     assert world.is_settled()
     assert 2 <= len(attempts) <= 3
+
+
+async def test_the_advice_for_an_open_cluster_contradicts_no_manifest():
+    world = await settled(tls={"managed": False})
+    world.kube.update(CLUSTERS, the_cluster(world), lambda one: one["spec"].pop("auth"))
+    secure, _ = await advice.await_advice(world, "Open")
+    assert "manifest" in secure["purpose"]
+    await advice.follow_to_outcome(world, secure)
+    assert (world.accounts.is_enabled, the_cluster(world)["spec"]["tls"]) == (True, {"managed": False})
 
 
 async def migrated(last_applied, **config):

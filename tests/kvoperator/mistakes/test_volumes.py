@@ -216,7 +216,7 @@ async def test_scaling_out_saves_the_data_when_the_only_volume_was_deleted() -> 
     await turns(world, 5)
     assert world.condition("Degraded")["reason"] == "DataLost"
     assert "data-demo-0 was deleted" in world.condition("Degraded")["message"]
-    assert "kubectl scale kvcluster demo --replicas=3 -n apps" in world.condition("Ready")["message"]
+    assert """--type=merge -p '{"spec": {"replicas": 3}}'""" in world.condition("Ready")["message"]
     world.set_replicas(3)
     await world.settle()
     assert len(world.healthy_ids()) == 3

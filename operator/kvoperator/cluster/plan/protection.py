@@ -102,7 +102,8 @@ def why_open(spec: EffectiveSpec, observed: Observed) -> Diagnosis | None:
         has_login = observed.status.reason(ConditionType.READY) != Reason.OPEN
     if has_login or needs_certificate or ("auth" not in spec.left_out and not spec.auth_secret):
         return None
-    secure = {"auth": {"managed": True}} | ({} if spec.tls else {"tls": {"managed": True}})
+    # A manifest that turns TLS off keeps that choice: the CRD would refuse its next apply otherwise.
+    secure = {section: {"managed": True} for section in sorted(spec.left_out | {"auth"})}
     stay_open: dict[str, object] = {section: {"managed": False} for section in sorted(spec.left_out)}
     if spec.auth_secret:
         stay_open["auth"] = {"managed": False, "secretName": None}

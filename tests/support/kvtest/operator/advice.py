@@ -87,8 +87,6 @@ def run(world: World, remedy: Mapping[str, str]) -> None:
                 _patch(world, json.loads(patch))
             case ["kubectl", "label", "pvc", name, label]:
                 _label(world, name, *label.split("="))
-            case ["kubectl", "scale", "kvcluster", "demo", replicas]:
-                world.set_replicas(int(replicas.removeprefix("--replicas=")))
             case ["kubectl", "delete", *words]:
                 _delete(world, words, remedy["outcome"])
             case ["kubectl", "kv", "restore", "demo", "--in-place", "--archive", archive]:

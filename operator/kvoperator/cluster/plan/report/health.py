@@ -18,7 +18,7 @@ from kvoperator.cluster.plan.modes.hibernated import HIBERNATION_REASONS
 from kvoperator.cluster.plan.modes.recover_request import explain_lost_quorum
 from kvoperator.cluster.plan.modes.serving.repair import faults
 from kvoperator.cluster.plan.modes.serving.sick_members import must_keep_pod
-from kvoperator.cluster.plan.remedies import by_deleting, by_request
+from kvoperator.cluster.plan.remedies import by_deleting, by_patch, by_request
 from kvoperator.cluster.plan.report.restarts import with_restart_cause
 from kvoperator.cluster.plan.report.restore import restore_diagnosis
 from kvoperator.cluster.plan.steps.sickness import ailment_of
@@ -319,8 +319,7 @@ def _lost_data(context: Context) -> Diagnosis | None:
     observed = context.observed
     problem = "; ".join(f"{context.pod_name(fault.ordinal)}: {fault.why}" for fault in lost)
     if context.spec.replicas == 1 and lost[0].still_serves:
-        scale = f"kubectl scale kvcluster {observed.name} --replicas=3 -n {observed.namespace}"
-        return advise(Reason.DATA_LOST, problem, Remedy("To save the data", scale))
+        return advise(Reason.DATA_LOST, problem, by_patch(observed, "To save the data", {"replicas": 3}))
     if context.spec.repair_mode is RepairMode.MANUAL:
         remedy = by_request(observed, "To replace it", ANNOTATION_REPLACE_MEMBER, lost[0].ordinal)
         return advise(Reason.DATA_LOST, problem, remedy)
