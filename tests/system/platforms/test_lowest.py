@@ -21,6 +21,9 @@ def test_the_tools_work_with_a_member(tmp_path, tour, python_for):
         *(f"kvclient/test_client_{name}.py" for name in ("auth", "failover", "programs", "tls", "watch")),
         "kvnode/rpc/test_*json*.py",
         "kvnode/net/test_tls_certificates.py",
+        *(f"kvoperator/test_{name}.py" for name in ("addresses", "leader", "login", "run")),
+        "kvoperator/certificates/test_renewal.py",
+        "kvoperator/inspection/test_certificate_faults.py",
     ],
 )
 def test_the_tests_that_depend_most_on_libraries_pass(python_for, pattern):
