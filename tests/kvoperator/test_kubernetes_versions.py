@@ -62,20 +62,22 @@ def test_the_operator_reconciles_the_manifests_of_the_manual(server: ApiServer) 
             paths[place] = namespace, answer["metadata"]["name"]
 
     def outcome(namespace: str, name: str) -> str:
-        if server.request("GET", f"/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}")[0] == 200:
-            return "StatefulSet"
+        # A cluster with backups begins with a Job, which can't run here.
+        for group, kind in (("apps", "statefulsets"), ("batch", "jobs")):
+            if get(server, f"/apis/{group}/v1/namespaces/{namespace}/{kind}")["items"]:
+                return "workload"
         status = server.request("GET", f"{RESOURCES}/{namespace}/kvclusters/{name}")[1].get("status", {})
         return next((one["reason"] for one in status.get("conditions", ()) if one["type"] == "Ready"), "")
 
     def is_reconciled(place: str) -> bool:
         # Some manifests name objects that the reader has made before.
         found = outcome(*paths[place])
-        assert found in ("StatefulSet", "SecretMissing", "SnapshotMissing", "CertManagerMissing"), place
+        assert found in ("workload", "SecretMissing", "SnapshotMissing", "CertManagerMissing"), place
         return True
 
     for place in paths:
         wait_until(lambda place=place: is_reconciled(place), place, ignoring=AssertionError)
-    assert sum(outcome(*each) == "StatefulSet" for each in paths.values()) > len(paths) / 2
+    assert sum(outcome(*each) == "workload" for each in paths.values()) > len(paths) / 2
 
 
 def shape(value: object) -> object:
