@@ -225,7 +225,7 @@ def test_foreign_text_is_one_word_in_an_advised_command(text: str) -> None:
     observed = SimpleNamespace(name="demo", namespace="apps")
     for remedy, count in (
         (by_annotating(observed, "", "a", text), 8),
-        (by_patch(observed, "", {"a": [text]}), 9),
+        (by_patch(observed, "", {"a": [text]}), 10),
     ):
         assert remedy.command.isprintable()
         assert len(words := shlex.split(remedy.command)) == count
