@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kvclient import Credentials
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.documents import ROOT
 from kvtest.terminal import in_terminal
 from kvtest.waiting import wait_until

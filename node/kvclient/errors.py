@@ -113,7 +113,7 @@ class KvClientError(_Picklable):
         self.endpoint = endpoint
         self.is_maybe_applied = is_maybe_applied
 
-    @cached_property  # unlike a property, it lets a subclass set an attribute of this name
+    @cached_property  # unlike a property, `update` can set it
     def is_temporary(self) -> bool:
         # The client itself repeats only what the function accepts.  The rest is for the caller to decide.
         return is_temporary(self) or _asks_to_try_again(self)

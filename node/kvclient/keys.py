@@ -14,6 +14,7 @@ __all__ = [
     "as_bytes",
     "as_text",
     "as_value",
+    "deletable",
     "everything",
     "from_key",
     "key_range",
@@ -29,6 +30,8 @@ class KeyRange:
     key: bytes
     range_end: bytes = b""
 
+
+_EVERYTHING = KeyRange(NUL, NUL)
 
 Keys = str | bytes | KeyRange
 """One key, or a range made by `prefix`, `from_key`, `everything` or `KeyRange`."""
@@ -68,8 +71,15 @@ def from_key(key: str | bytes) -> KeyRange:
 
 
 def everything() -> KeyRange:
-    """Every key."""
-    return KeyRange(NUL, NUL)
+    """Every key.  Only this spelling deletes them all."""
+    return _EVERYTHING
+
+
+def deletable(keys: Keys) -> KeyRange:
+    """Like `key_range`, but refuse all keys by way of an empty prefix, which is usually an unset variable."""
+    if (found := key_range(keys)) == _EVERYTHING and found is not _EVERYTHING:
+        raise ValueError("an empty prefix would delete every key; for that, delete kvclient.everything()")
+    return found
 
 
 def key_range(keys: Keys) -> KeyRange:

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 from kvnode.pb import rpc_pb2
 
 from kvclient._base.arguments import check_lease_id, one_of
-from kvclient.keys import Keys, as_bytes, as_value, key_range
+from kvclient.keys import Keys, as_bytes, as_value, deletable, key_range
 
 __all__ = [
     "Sign",
@@ -82,8 +82,8 @@ def op_put(
 
 
 def op_delete(keys: Keys, *, prev_kv: bool = False) -> rpc_pb2.RequestOp:
-    """Delete keys."""
-    bounds = key_range(keys)
+    """Delete keys.  Raises ValueError for an empty prefix: to delete all keys, pass ``everything()``."""
+    bounds = deletable(keys)
     return rpc_pb2.RequestOp(
         request_delete_range=rpc_pb2.DeleteRangeRequest(
             key=bounds.key, range_end=bounds.range_end, prev_kv=prev_kv

@@ -66,7 +66,7 @@ async def test_a_user_can_only_do_what_its_roles_allow(alice: Client) -> None:
 
 
 async def test_a_watch_outlives_a_new_password_only_if_its_client_has_it(root: Client, alice: Client) -> None:
-    async with alice.watch("alice/watched") as watch:
+    async with alice.watch_batches("alice/watched") as watch:
         await outdate_tokens(root)
         await root.put("alice/watched", "seen")
         assert (await anext(watch)).events[0].kv.value == b"seen"
@@ -93,7 +93,7 @@ def refuse_the_next_login(client: Client) -> Callable[[], bool]:
 
 
 async def test_a_watch_outlives_a_member_that_is_too_busy_for_its_login(root: Client, alice: Client) -> None:
-    async with alice.watch("alice/busy") as watch:
+    async with alice.watch_batches("alice/busy") as watch:
         has_refused = refuse_the_next_login(alice)
         await outdate_tokens(root)
         await root.put("alice/busy", "seen")
@@ -145,7 +145,7 @@ async def test_many_calls_at_once_share_one_new_token(
 async def test_a_watch_gets_a_new_token_when_its_own_is_outdated(root: Client, alice: Client) -> None:
     await alice.put("alice/k", "1")
     await outdate_tokens(root)
-    async with alice.watch(prefix("alice/")) as watcher:
+    async with alice.watch_batches(prefix("alice/")) as watcher:
         await alice.put("alice/k", "2")
         batch = await anext(watcher)
     assert batch.events[0].kv.value == b"2"
@@ -153,7 +153,7 @@ async def test_a_watch_gets_a_new_token_when_its_own_is_outdated(root: Client, a
 
 async def test_a_watch_without_permission_is_refused(alice: Client) -> None:
     with pytest.raises(KvClientError, match="permission denied"):
-        async with alice.watch("bob/k"):
+        async with alice.watch_batches("bob/k"):
             pass
 
 

@@ -9,6 +9,7 @@ import pytest
 import pytest_asyncio
 from kvclient import ConnectionFailedError, Credentials, KvClientError, prefix
 from kvclient.aio import Client
+from kvclient.txn import op_put
 from kvnode.status import StatusCode
 from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses
@@ -116,7 +117,9 @@ async def test_reads_use_another_member_when_theirs_is_frozen(
     found = await clients.get(space + "k", timeout_s=DEADLINE_S)
     assert found is not None
     # A write is never sent twice, so it succeeds only if the client has left the frozen member.
-    assert (await clients.put(space + "k", "w", timeout_s=DEADLINE_S)).header.member_id != serving
+    assert (
+        await clients.txn([], [op_put(space + "k", "w")], timeout_s=DEADLINE_S)
+    ).header.member_id != serving
 
 
 async def test_a_write_to_a_frozen_member_is_not_repeated(trio: ClusterProcesses, space: str) -> None:
@@ -144,7 +147,7 @@ async def test_a_watch_moves_to_another_member_without_lost_or_repeated_events(
     trio: ClusterProcesses, clients: Client, space: str
 ) -> None:
     values: list[bytes] = []
-    async with clients.watch(prefix(space)) as watcher:
+    async with clients.watch_batches(prefix(space)) as watcher:
         for number in range(60):
             if number % 20 == 10:
                 next(member for member in trio if member.client_url == watcher.endpoint).kill()
@@ -161,7 +164,7 @@ async def test_a_watch_moves_to_another_member_without_lost_or_repeated_events(
 async def test_a_watch_survives_a_restart_of_all_members(
     trio: ClusterProcesses, clients: Client, space: str
 ) -> None:
-    async with clients.watch(space + "k") as watcher:
+    async with clients.watch_batches(space + "k") as watcher:
         await clients.put(space + "k", "before")
         async with asyncio.timeout(DEADLINE_S):
             assert (await anext(watcher)).events[0].kv.value == b"before"

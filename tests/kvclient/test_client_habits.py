@@ -38,7 +38,7 @@ def test_keys_expire_with_a_ttl_or_a_lease_outside_a_block(kv: Client, space: st
 
 
 def test_a_lease_can_be_refreshed_revoked_and_entered_later(kv: Client, space: str) -> None:
-    lease = kv.lease(ttl=600)
+    lease = kv.lease(ttl_s=600)
     kv.put(space, "", lease_id=lease.id)
     lease.refresh()
     assert (lease.keys, lease.is_lost) == ([space], False)
@@ -60,7 +60,7 @@ def test_a_lock_has_the_methods_of_other_locks(kv: Client, space: str) -> None:
         assert (mine.owned(), other.owned(), other.locked()) == (True, False, True)
         assert not mine.acquire(blocking=False)
         assert not other.acquire()
-        assert not other.acquire(blocking_timeout=0.01)
+        assert not other.acquire(timeout=0.01)
         with pytest.raises(LockTimeoutError, match="not released within the timeout"), other:
             pass
         assert len(kv.get_prefix(space)) == 1

@@ -36,9 +36,9 @@ async def test_transactions_can_be_nested(client: Client, space: str) -> None:
 async def test_compacted_revisions_raise_their_own_error(client: Client, space: str) -> None:
     first = await client.put(space + "k", "1")
     second = await client.put(space + "k", "2")
-    await client.compact(second.header.revision, is_physical=True)
+    await client.compact(second, is_physical=True)
     with pytest.raises(CompactedError) as caught:
-        await client.get(space + "k", revision=first.header.revision)
+        await client.get(space + "k", revision=first)
     assert caught.value.code is StatusCode.OUT_OF_RANGE
     assert caught.value.text == "etcdserver: mvcc: required revision has been compacted"
     assert caught.value.endpoint == client.endpoints[0]

@@ -5,8 +5,8 @@ import time
 from contextlib import aclosing
 
 import pytest
-from kvclient import LeaseNotFoundError, Session
-from kvclient.aio import Client
+from kvclient import LeaseNotFoundError
+from kvclient.aio import Client, Session
 from kvtest.waiting import DEADLINE_S
 
 
@@ -39,7 +39,7 @@ async def test_a_lease_expires_unless_it_is_kept_alive(client: Client, space: st
     abandoned = await client.lease.grant(2)
     await client.put(space + "kept", "v", lease_id=kept.ID)
     await client.put(space + "abandoned", "v", lease_id=abandoned.ID)
-    async with client.lease.keep(kept.ID) as keeper, client.watch(space + "abandoned") as watcher:
+    async with client.lease.keep(kept.ID) as keeper, client.watch_batches(space + "abandoned") as watcher:
         async with asyncio.timeout(DEADLINE_S):
             batch = await anext(watcher)
         assert batch.events[0].kv.key == (space + "abandoned").encode()

@@ -106,7 +106,7 @@ async def test_a_wait_that_is_cancelled_before_the_first_answer_leaves_the_queue
     client: Client, session: Session, space: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_applied, may_answer = asyncio.Event(), asyncio.Event()
-    txn = session.client.txn
+    txn = session.client._txn
 
     async def answered_late(*args: Any) -> rpc_pb2.TxnResponse:
         response = await txn(*args)
@@ -114,7 +114,7 @@ async def test_a_wait_that_is_cancelled_before_the_first_answer_leaves_the_queue
         await may_answer.wait()
         return response
 
-    monkeypatch.setattr(session.client, "txn", answered_late)
+    monkeypatch.setattr(session.client, "_txn", answered_late)
     waiting = asyncio.create_task(Mutex(session, space).lock())
     await asyncio.wait_for(is_applied.wait(), DEADLINE_S)
     assert await queue_length(client, space) == 1
@@ -187,7 +187,7 @@ async def test_a_release_that_arrives_late_spares_the_next_holding(
 
     await mutex.lock()
     with monkeypatch.context() as patch:
-        patch.setattr(client, "txn", time_out)
+        patch.setattr(client, "_txn", time_out)
         with pytest.raises(TimeoutError):
             await mutex.unlock()
     await mutex.lock()
@@ -201,7 +201,7 @@ async def test_a_retry_right_after_a_cancellation_keeps_its_key(
 ) -> None:
     tenure = (Election if method == "campaign" else Mutex)(session, space)
     acquire = partial(tenure.campaign, "v") if method == "campaign" else getattr(tenure, method)
-    txn, is_written, may_answer = client.txn, asyncio.Event(), asyncio.Event()
+    txn, is_written, may_answer = client._txn, asyncio.Event(), asyncio.Event()
 
     async def answer_late(*request):
         response = await txn(*request)
@@ -209,7 +209,7 @@ async def test_a_retry_right_after_a_cancellation_keeps_its_key(
         await may_answer.wait()
         return response
 
-    monkeypatch.setattr(client, "txn", answer_late)
+    monkeypatch.setattr(client, "_txn", answer_late)
     first = asyncio.create_task(acquire())
     await is_written.wait()
     first.cancel()
@@ -333,7 +333,7 @@ async def test_an_observer_without_a_leader_outlives_a_compaction(
         monkeypatch.undo()
         response = await read(*arguments, **options)
         await Election(other, space).campaign("one")
-        await other.client.compact((await other.client.put("elsewhere", "")).header.revision)
+        await other.client.compact(await other.client.put("elsewhere", ""))
         return response
 
     monkeypatch.setattr(session.client, "range", read_and_fall_behind)

@@ -77,7 +77,7 @@ async def test_a_mirror_can_start_at_a_revision(
     client: Client, destination: ClusterProcesses, space: str
 ) -> None:
     await client.put(space + "old", "1")
-    revision = (await client.put(space + "new", "2")).header.revision
+    revision = await client.put(space + "new", "2")
     async with (
         Client(destination.endpoints) as target,
         running(Mirror(client, target, key_prefix=space, start_revision=revision)),
@@ -98,8 +98,8 @@ async def test_large_transactions_are_split(
 async def test_a_mirror_fails_if_its_start_revision_is_compacted(
     client: Client, destination: ClusterProcesses, space: str
 ) -> None:
-    revision = (await client.put(space + "k", "1")).header.revision
-    later = (await client.put(space + "k", "2")).header.revision
+    revision = await client.put(space + "k", "1")
+    later = await client.put(space + "k", "2")
     await client.compact(later)
     async with Client(destination.endpoints) as target:
         with pytest.raises(CompactedError):

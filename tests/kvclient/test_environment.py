@@ -106,7 +106,7 @@ async def test_a_watch_continues_if_the_secret_does_not_name_the_stand_in_yet(se
     async with Client(**guarded) as root:
         await root.auth.add_user("shop+next", "of the last change")
         await root.auth.grant_role("shop+next", "shop")
-        async with Client.from_env() as client, client.watch("/shop/watched") as watch:
+        async with Client.from_env() as client, client.watch_batches("/shop/watched") as watch:
             fill(secret, username="shop", password="edited")
             await root.auth.change_password("shop+next", "edited")
             await root.put("/shop/watched", "seen")
@@ -183,7 +183,7 @@ async def test_the_certificate_serves_until_the_new_password_is_mounted(secret, 
     async with Client(**guarded) as root, Client.from_env() as client:
         await root.auth.change_password("shop", "mounted")
         await client.put("/shop/b", "1")
-        async with client.watch("/shop/b") as watch:
+        async with client.watch_batches("/shop/b") as watch:
             await root.auth.change_password("shop", "not yet mounted")
             await client.put("/shop/b", "2")
             assert (await anext(watch)).events[0].kv.value == b"2"
@@ -229,7 +229,7 @@ async def test_a_write_a_watch_and_a_lease_get_through_a_switch(secret, pair, mo
     async with (
         Client.from_env(timeout_s=DEADLINE_S) as writer,
         Client.from_env(timeout_s=DEADLINE_S) as idle,
-        idle.watch("/shop/a") as watch,
+        idle.watch_batches("/shop/a") as watch,
     ):
         lease = (await writer.lease.grant(600)).ID
         await writer.put("/shop/a", "before", lease_id=lease)
@@ -253,7 +253,7 @@ async def test_a_watch_ends_if_a_forced_switch_has_lost_what_it_delivered(secret
     async with following(main, standby):
         pass
     await control.force_switch(standby)
-    async with Client.from_env(timeout_s=DEADLINE_S) as client, client.watch("/shop/a") as watch:
+    async with Client.from_env(timeout_s=DEADLINE_S) as client, client.watch_batches("/shop/a") as watch:
         await client.put("/shop/a", "lost")
         await anext(watch)
         mount(secret, *of_standby)

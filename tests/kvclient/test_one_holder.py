@@ -348,7 +348,7 @@ class Day:
         admin = self.store.admin
         for each in self.contenders.values():
             each.link.go_down()
-        revision = (await admin.put("barrier")).header.revision
+        revision = await admin.put("barrier")
         alive = {each.ID for each in (await admin.lease.list()).leases}
         await self.store.restore()
         kept = [pair.create_revision for pair in await self.store.queue()]

@@ -17,7 +17,7 @@ async def test_calls_and_watches_end_with_the_connection(tmp_path: Path) -> None
             Client(cluster.endpoints, timeout_s=DEADLINE_S, dial_timeout_s=DEADLINE_S) as client,
             pinned(client) as idle,
             pinned(client) as watching,
-            watching.watch("other") as watcher,
+            watching.watch_batches("other") as watcher,
         ):
             await idle.put("key", "before")
             await asyncio.to_thread(cluster.stop)

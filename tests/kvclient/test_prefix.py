@@ -47,7 +47,7 @@ async def outcome(client, kind, request):
 
 async def history(client, start):
     events = []
-    async with client.watch(KeyRange(b"", b"\0"), start_revision=start, prev_kv=True) as watch:
+    async with client.watch_batches(KeyRange(b"", b"\0"), start_revision=start, prev_kv=True) as watch:
         await client.put("last")
         while not events or events[-1].kv.key != b"last":
             events += (await anext(watch)).events
@@ -77,7 +77,7 @@ async def test_random_calls_give_the_results_of_an_empty_store_and_touch_nothing
                 for key in outside:
                     await client.put(key, lease=LEASE)
             await plain.delete(everything())
-            start = (await root.put(prefix, lease=LEASE)).header.revision + 1
+            start = await root.put(prefix, lease=LEASE) + 1
             before = list((await root.range(everything())).kvs)
             for _ in range(200):
                 call = random_call(rng)
@@ -121,10 +121,5 @@ def test_only_a_program_that_asks_gets_the_secrets_prefix(single, space, tmp_pat
 
 
 @pytest.mark.parametrize("kind", [Client, sync.Client])
-def test_a_client_tells_its_prefix_and_a_subclass_may_keep_its_own(kind):
-    class Shop(kind):
-        def __init__(self):
-            self.prefix = "mine"
-            super().__init__()
-
-    assert (kind(prefix=b"/shop/").prefix, Shop().prefix) == ("/shop/", "mine")
+def test_a_client_tells_its_prefix(kind):
+    assert kind(prefix=b"/shop/").prefix == "/shop/"

@@ -71,7 +71,7 @@ async def test_a_quiet_view_keeps_up_and_ends_with_its_client(client, space):
     with pytest.raises(RuntimeError, match="async with"):
         await view.wait(bool)
     async with view:
-        revision = (await client.put("elsewhere")).header.revision
+        revision = await client.put("elsewhere")
         await until(lambda: view.state.revision >= revision and not view.state.is_stale)
         await client.close()
         assert not any([state async for state in view])
@@ -114,9 +114,9 @@ async def test_a_registration_comes_back_with_its_last_value(client, space):
         await client.put(space, "ready")
 
         async def leased():
-            return (found := await client.get(space)) and found.lease and found
+            return (found := await client.get(space)) and found.lease_id and found
 
-        await client.lease.revoke((await until(leased)).lease)
+        await client.lease.revoke((await until(leased)).lease_id)
         assert (await until(leased)).text == "ready"
         await client.delete(space)
         await until(leased)
@@ -213,23 +213,13 @@ def test_reads_and_previous_values(kv, space):
         assert [record and record.text for record in replaced] == ["old", "new", None]
 
 
-def test_a_swap_that_detaches_a_lease_unasked_warns(kv, space, caplog):
-    a, b, c = (space + name for name in "abc")
-    for key in a, b, c:
-        kv.put(key, "", ttl_s=600)
-    assert all([kv.compare_and_swap(c, "", "", lease=0), kv.compare_and_swap(c, "", "")])
-    assert not caplog.text
-    assert all([kv.compare_and_swap(a, "", ""), kv.compare_and_swap(b, kv.get(b), "")])
-    assert caplog.text.count("no longer expires") == 2
-
-
 async def test_a_transaction_is_true_only_if_its_comparisons_held(kv, client, space):
     kv.put(space, "taken")
     for value, holds in ("taken", True), ("free", False):
         parts = [compare_value(space, "=", value)], [op_get(space)], [op_get(space)]
         for result in kv.txn(*parts), await client.txn(*parts):
             assert bool(result) is result.succeeded is holds
-            assert result.responses[0].response_range.kvs[0].text == "taken"
+            assert result.responses[0].response_range.kvs[0].value == b"taken"
 
 
 async def test_none_is_no_value_but_empty_text_is(kv, client, space):

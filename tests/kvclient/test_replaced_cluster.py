@@ -114,7 +114,7 @@ async def test_a_secret_that_names_an_unrelated_cluster_ends_watches_and_locks(
     told = asyncio.Event()
     async with (
         Client.from_env(**PATIENT) as client,
-        client.watch(space, timeout_s=DEADLINE_S) as watch,
+        client.watch_batches(space, timeout_s=DEADLINE_S) as watch,
         client.lock(space, ttl_s=60, on_lost=told.set, raise_if_lost=False),
     ):
         (tmp_path / "endpoints").write_text(single.endpoints[0])

@@ -36,7 +36,7 @@ async def test_snapshots_and_writes_avoid_a_member_that_is_cut_off(tmp_path):
         trio.isolate(trio.sick)
         with FirstAndRest(trio.leader, trio.sick) as service:
             async with aio.Client(service.url, **PATIENT) as client:
-                newest = (await client.put("order", "paid")).header.revision
+                newest = await client.put("order", "paid")
                 assert await revision_of_snapshot(client) == newest
                 await client.put("large", "x" * 100_000)
         with FirstAndRest(trio.leader, trio.sick) as service:

@@ -82,7 +82,7 @@ async def test_callers_share_rival_dials(single, space):
 )
 async def test_a_watcher_gets_rival_dials_only_after_silence(single, space, monkeypatch, reason, races):
     """Only a network that drops packets makes TCP time out, so this passes in grpc's error."""
-    async with Client(single.members[0].client_url) as client, client.watch(space) as watch:
+    async with Client(single.members[0].client_url) as client, client.watch_batches(space) as watch:
         connection, raced = client._connections.current, []
         race = connection._race
         monkeypatch.setattr(connection, "_race", lambda channel: raced.append(channel) or race(channel))

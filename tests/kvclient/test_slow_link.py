@@ -82,7 +82,7 @@ async def test_a_watch_gets_through_a_large_backlog(tunnel):
     async with (
         asyncio.timeout(DEADLINE_S),
         aio.Client(tunnel.url, **HASTY) as client,
-        client.watch(prefix("data/"), start_revision=1) as watch,
+        client.watch_batches(prefix("data/"), start_revision=1) as watch,
     ):
         count = 0
         while count < KEYS:

@@ -20,7 +20,7 @@ async def test_no_call_notices_the_last_stream_id(
 
     monkeypatch.setattr(grpc.aio, "insecure_channel", connect_late)
     async with Client(single.endpoints, timeout_s=DEADLINE_S, dial_timeout_s=DEADLINE_S) as client:
-        async with client.watch(space) as watcher:
+        async with client.watch_batches(space) as watcher:
             for _ in range(8):
                 await asyncio.gather(*(client.put(space, "") for _ in range(9)))
             versions = []

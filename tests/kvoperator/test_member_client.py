@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import pytest
 from kvclient import TlsConfig
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.tokens import Credentials
 from kvoperator.clients import member as member_client
 from kvoperator.clients.member import MemberClient

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.tokens import Credentials
 from kvoperator.clients import member_logins
 from kvoperator.clients.member import MemberClient

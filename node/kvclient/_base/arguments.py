@@ -1,19 +1,16 @@
 """Checks of arguments, with errors that name the argument and say what it may be."""
 
-import inspect
 from collections.abc import Callable, Mapping
 from functools import wraps
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, ParamSpec, TypeVar
 
 __all__ = [
     "LOCK_TIMEOUT_ADVICE",
     "NO_LEASE_YET",
-    "also_named",
     "check_lease_id",
     "check_seconds",
     "check_ttl",
     "check_type",
-    "check_watch",
     "one_of",
     "refusing",
     "whole_seconds",
@@ -46,13 +43,6 @@ def check_seconds(name: str, value: float) -> None:
     check_type(name, value, (int, float), "a number of seconds")
     if not value >= 0:
         raise ValueError(f"{name} must be 0 or more seconds, not {value}")
-
-
-def check_watch(timeout_s: float | None, callback: object) -> None:
-    if timeout_s is not None:
-        check_seconds("timeout_s", timeout_s)
-        if callback is not None:
-            raise ValueError("give a watch either timeout_s or callback, not both")
 
 
 def whole_seconds(name: str, value: float) -> int:
@@ -96,34 +86,5 @@ def refusing(name: str, advice: str) -> Callable[[Callable[P, T]], Callable[P, T
             return function(*args, **options)
 
         return call
-
-    return decorate
-
-
-def also_named(**names: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Let a function also accept other libraries' names for its arguments: ``also_named(ttl="ttl_s")``."""
-
-    def decorate(function: Callable[P, T]) -> Callable[P, T]:
-        @wraps(function)
-        def call(*args: P.args, **options: P.kwargs) -> T:
-            for alias in names.keys() & options.keys():
-                if names[alias] in options:
-                    raise TypeError(f"{alias} is another name for {names[alias]}: give only one of them")
-                options[names[alias]] = options.pop(alias)
-            return function(*args, **options)
-
-        @wraps(function)
-        async def call_async(*args: Any, **options: Any) -> Any:
-            return await cast(Any, call)(*args, **options)
-
-        # A mock with autospec copies the signature, and whether the function must be awaited.
-        is_async = inspect.iscoroutinefunction(function)
-        wrapper: Any = call_async if is_async else call
-        signature = inspect.signature(function)
-        parameters = signature.parameters
-        kind = inspect.Parameter.KEYWORD_ONLY
-        aliases = [parameters[name].replace(name=alias, kind=kind) for alias, name in names.items()]
-        wrapper.__signature__ = signature.replace(parameters=[*parameters.values(), *aliases])
-        return cast(Callable[P, T], wrapper)
 
     return decorate

@@ -4,14 +4,8 @@ The warnings are logged, because the `warnings` module would crash programs that
 """
 
 import logging
-from functools import lru_cache
 
-__all__ = [
-    "warn_of_denied_receipts",
-    "warn_of_dropped_lease",
-    "warn_of_unused_job",
-    "warn_of_unused_registration",
-]
+__all__ = ["warn_of_denied_receipts", "warn_of_unused_job", "warn_of_unused_registration"]
 
 logger = logging.getLogger(__name__)
 
@@ -30,15 +24,3 @@ def warn_of_unused_job(name: str) -> None:
 
 def warn_of_unused_registration(key: str) -> None:
     logger.warning("the registration %r was never started: use it in a `with` block, or call start()", key)
-
-
-def warn_of_dropped_lease(key: str | bytes) -> None:
-    _warn_once(
-        f"compare_and_swap has detached {key!r} from its lease, so the key no longer expires."
-        " Use update(), which keeps the lease, or pass lease=0 if you mean it"
-    )
-
-
-@lru_cache(maxsize=256)
-def _warn_once(text: str) -> None:
-    logger.warning("%s", text)

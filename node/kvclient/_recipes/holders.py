@@ -17,7 +17,7 @@ from kvclient._recipes.session import Session
 from kvclient._recipes.state import State
 from kvclient._recipes.tenure import OnLost
 from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient.errors import LeaseNotFoundError, LockLostError, NotElectedError
 from kvclient.keys import as_bytes, as_text
 from kvclient.records import Record
@@ -60,7 +60,7 @@ class Holder:
 class Leased(ABC):
     """Base of objects that depend on a lease.  It keeps a `Holder` for each thread or task that uses it."""
 
-    def __init__(self, client: Client, ttl_s: int) -> None:
+    def __init__(self, client: BaseClient, ttl_s: int) -> None:
         self._client = client
         self._ttl_s = whole_seconds("ttl_s", ttl_s)
         self._holders: list[Holder] = []
@@ -132,7 +132,7 @@ class BaseLease(Leased):
 class BaseLock(Leased):
     def __init__(
         self,
-        client: Client,
+        client: BaseClient,
         name: str,
         ttl_s: int,
         timeout_s: float | None,
@@ -237,7 +237,7 @@ class BaseLock(Leased):
 
 
 class BaseElection(Leased):
-    def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
+    def __init__(self, client: BaseClient, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
         super().__init__(client, ttl_s)
         self._name = as_bytes(name, "the name of an election")
         self._on_lost = on_lost

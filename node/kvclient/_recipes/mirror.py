@@ -5,7 +5,7 @@ from typing import Final
 
 from kvnode.pb import kv_pb2, rpc_pb2
 
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient.keys import as_bytes, everything, prefix
 from kvclient.txn import op_delete, op_put
 
@@ -31,8 +31,8 @@ class Mirror:
 
     def __init__(
         self,
-        source: Client,
-        destination: Client,
+        source: BaseClient,
+        destination: BaseClient,
         *,
         key_prefix: str | bytes = b"",
         destination_prefix: str | bytes | None = None,
@@ -67,7 +67,7 @@ class Mirror:
             await self._copy_existing_keys()
             if on_base is not None:
                 on_base(self.copied)
-        async with self._source.watch(self._keys, start_revision=self._next_revision) as watcher:
+        async with self._source.watch_batches(self._keys, start_revision=self._next_revision) as watcher:
             async for batch in watcher:
                 await self._copy_events(batch.events)
 
@@ -108,7 +108,7 @@ class Mirror:
             await self._send(batch)
 
     async def _send(self, operations: Sequence[rpc_pb2.RequestOp]) -> None:
-        await self._destination.txn(success=operations)
+        await self._destination._txn(success=operations)
         self.copied += len(operations)
 
     def _destination_key(self, key: bytes) -> bytes:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from kvclient._base.real_time import monotonic
 from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.single_flight import SingleFlight
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient.errors import LeaseNotFoundError, PermissionDeniedError
 from kvclient.keys import prefix as prefix_range
 
@@ -42,7 +42,7 @@ class Receipts:
         self.written: set[str] = set()
         self._deletes_on_close = False
 
-    async def take(self, client: Client) -> Receipt:
+    async def take(self, client: BaseClient) -> Receipt:
         await self._grants.run(partial(self._grant_lease, client), self._needs_lease)
         return self._pop_free() or Receipt(self._lease_id, os.urandom(8).hex())
 
@@ -59,7 +59,7 @@ class Receipts:
     def _needs_lease(self) -> bool:
         return not self._lease_id or monotonic() > self._lease_usable_until_s
 
-    async def _grant_lease(self, client: Client) -> None:
+    async def _grant_lease(self, client: BaseClient) -> None:
         lease_id = (await client.lease.grant(_TTL_S)).ID
         # In this order, other threads neither take nor give back a receipt until all is replaced.
         self._lease_id = 0
@@ -77,7 +77,7 @@ class Receipts:
         if receipt.lease_id == self._lease_id:
             self._lease_id = 0
 
-    def note_written(self, client: Client, receipt: Receipt, key: str) -> None:
+    def note_written(self, client: BaseClient, receipt: Receipt, key: str) -> None:
         if receipt.lease_id == self._lease_id:
             self.written.add(key)
         # Receipts in a user's prefix count against its quota, which short-lived jobs would fill.  So delete
@@ -86,7 +86,7 @@ class Receipts:
             self._deletes_on_close = True
             client._connections.releases.at_close.add(partial(self.delete_all, client))
 
-    async def delete_all(self, client: Client, folder: str = "") -> None:
+    async def delete_all(self, client: BaseClient, folder: str = "") -> None:
         """Delete this client's receipts.  If ``folder`` ends in ``NESTED_RECEIPTS``, delete all in it too.
 
         This revokes their leases.  If only the keys were deleted, a running update could miss its receipt and

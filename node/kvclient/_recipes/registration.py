@@ -18,7 +18,7 @@ from kvclient._base.single_flight import SingleFlight
 from kvclient._base.tasks import first_of, in_background
 from kvclient._recipes.one_stream import OneStream
 from kvclient._recipes.session import Session
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient._transport.retry import Repeater
 from kvclient.errors import ClientClosedError, KvClientError, LeaseNotFoundError, without_frames
 from kvclient.keys import KeyRange, as_bytes, as_text, as_value
@@ -42,7 +42,7 @@ class Registration:
     #: True from construction until the first start.  ``__del__`` warns if it is still set.
     _is_unused = False
 
-    def __init__(self, client: Client, key: str | bytes, value: str | bytes, ttl_s: int) -> None:
+    def __init__(self, client: BaseClient, key: str | bytes, value: str | bytes, ttl_s: int) -> None:
         check_ttl(ttl_s)
         self._client = client
         self._key = as_bytes(key)
@@ -109,7 +109,7 @@ class Registration:
             # The condition keeps a late copy of this request from replacing a newer value.
             is_new = compare_lease(self._key, "!=", session.lease_id)
             put = op_put(self._key, self._value, lease_id=session.lease_id)
-            await Repeater(self._client._connections).send(lambda: self._client.txn([is_new], [put]))
+            await Repeater(self._client._connections).send(lambda: self._client._txn([is_new], [put]))
         except BaseException:
             await self.close()
             raise
@@ -123,10 +123,10 @@ class Registration:
         try:
             # If a write has just detached the key from its lease, revoking the lease won't delete it.
             with suppress(KvClientError):  # The session warns of an outage.
-                if had_key and (pair := await self._client.get(self._key)) and not pair.lease:
+                if had_key and (pair := await self._client._get(self._key)) and not pair.lease:
                     is_unchanged = compare_mod(self._key, "=", pair.mod_revision)
                     await Repeater(self._client._connections).send(
-                        lambda: self._client.txn([is_unchanged], [op_delete(self._key)])
+                        lambda: self._client._txn([is_unchanged], [op_delete(self._key)])
                     )
         finally:
             await session.close()
@@ -180,7 +180,7 @@ class Registration:
     async def _repair_key(self, lease_id: int) -> None:
         """Write the key again if it is missing or has no lease.  Leave it alone if it has another lease."""
         value_before_read = self._value
-        pair = await self._client.get(self._key)
+        pair = await self._client._get(self._key)
         self._has_other_owner = pair is not None and pair.lease not in (0, lease_id)
         if pair is None:
             self._note_loss("its lease has ended, or its key was deleted")
@@ -196,7 +196,7 @@ class Registration:
             self._note_loss("another process has registered the same key")
         if pair is None or not pair.lease:
             is_unchanged = compare_mod(self._key, "=", pair.mod_revision if pair else 0)
-            await self._client.txn([is_unchanged], [op_put(self._key, self._value, lease_id=lease_id)])
+            await self._client._txn([is_unchanged], [op_put(self._key, self._value, lease_id=lease_id)])
 
     def _note_loss(self, reason: str) -> None:
         if self._lease_id:

@@ -177,7 +177,7 @@ class Tenure:
         reads = 0
         while reads < _SWEEP_READS and not renewal_task.done():
             with suppress(KvClientError):
-                found = await session.client.get(key_in(name, session.lease_id))
+                found = await session.client._get(key_in(name, session.lease_id))
                 is_in_use = name in session._attempts or name in session._held_names.values()
                 if found and not is_in_use and session._task is renewal_task:
                     await session._former_places.leave(session.client, found.key, found.create_revision)

@@ -22,7 +22,7 @@ from kvclient._base.receipt_keys import RECEIPTS, is_hidden_receipt
 from kvclient._base.tasks import first_of, in_background
 from kvclient._recipes.one_stream import OneStream
 from kvclient._recipes.state import State
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient._services.watch import WatchBatch, Watcher
 from kvclient._transport.retry import is_temporary
 from kvclient.errors import ClientClosedError, CompactedError, KvClientError, as_client_error, without_frames
@@ -55,7 +55,7 @@ class Tracker:
     """
 
     def __init__(
-        self, client: Client, start: str | bytes, stale_after_s: float, state: State | None = None
+        self, client: BaseClient, start: str | bytes, stale_after_s: float, state: State | None = None
     ) -> None:
         check_seconds("stale_after_s", stale_after_s)
         if stale_after_s < 1:
@@ -129,7 +129,7 @@ class Tracker:
     async def _replay(self, since_revision: int, until_revision: int) -> list[State]:
         # The watch is read first, because only its error says how far the history is compacted.
         events: list[kv_pb2.Event] = []
-        async with self._client.watch(
+        async with self._client.watch_batches(
             self._keys, start_revision=since_revision + 1, timeout_s=_PROGRESS_RETRY_S
         ) as watcher:
             while watcher.next_revision <= until_revision:

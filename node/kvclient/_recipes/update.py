@@ -27,7 +27,7 @@ from kvclient._base.receipt_keys import RECEIPTS
 from kvclient._recipes.hosts import Host
 from kvclient._recipes.receipts import Receipt, Receipts
 from kvclient._recipes.turns import Queues, Turn
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient._transport.retry import is_temporary
 from kvclient.errors import (
     KvClientError,
@@ -85,7 +85,7 @@ class Update:
 
     def __init__(
         self,
-        client: Client,
+        client: BaseClient,
         host: Host,
         keys: Iterable[str | bytes],
         timeout_s: float,
@@ -369,7 +369,7 @@ class Update:
         backoff = Backoff(0.02, 0.5)
         while True:
             try:
-                return await self._client.txn(compare, success, failure)
+                return await self._client._txn(compare, success, failure)
             except KvClientError as error:
                 if not is_temporary(without_frames(error)) or monotonic() >= deadline_s:
                     raise _unknown_outcome(error) from None

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from grpc import ChannelConnectivity, aio
 from kvnode.status import StatusCode
 
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient._transport.channel import Connection
 from kvclient._transport.connection import Connections
 from kvclient._transport.options import Traffic
@@ -18,7 +18,7 @@ from kvclient.errors import KvClientError
 
 __all__ = ["ConnectionLostError", "pinned"]
 
-C = TypeVar("C", bound=Client)
+C = TypeVar("C", bound=BaseClient)
 
 
 class ConnectionLostError(KvClientError):

@@ -120,8 +120,6 @@ class Watcher:
         )
         self._since = since
         self._timeout_s = timeout_s
-        self.error: KvClientError | None = None
-        """Why a watch with a callback has failed.  ``close`` raises it."""
         # With this, a member that has lost its leader ends the stream instead of sending nothing.
         self._metadata = (("hasleader", "true"),) if require_leader else ()
         self.next_revision = request.start_revision

@@ -200,10 +200,9 @@ def client_from_env(
     resolved = given.with_secret()
     if prefix is True:
         prefix = _named_prefix(given)
-    if prefix not in (False, ""):  # The constructor of a subclass may lack this argument.
-        options["prefix"] = prefix
+    tls, credentials = resolved.tls(), resolved.credentials()
     client = kind(
-        resolved.required_endpoints(), tls=resolved.tls(), credentials=resolved.credentials(), **options
+        resolved.required_endpoints(), tls=tls, credentials=credentials, prefix=prefix or "", **options
     )
     secret = FollowedSecret(given)
     secret.attach(client)

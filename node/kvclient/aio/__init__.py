@@ -1,11 +1,13 @@
 """The client for asyncio.  It has the methods of the synchronous client, and the rest of etcd's API."""
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from datetime import datetime
 from functools import partial
 from typing import TypeVar, overload
 
-from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, also_named, refusing
+from kvnode.pb import rpc_pb2
+
+from kvclient._base.arguments import LOCK_TIMEOUT_ADVICE, refusing
 from kvclient._base.receipt_keys import RECEIPTS
 from kvclient._recipes.election import Election
 from kvclient._recipes.hosts import Host
@@ -18,12 +20,13 @@ from kvclient._recipes.state import State
 from kvclient._recipes.tenure import OnLost
 from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
 from kvclient._recipes.update import DELETE, UPDATE_TIMEOUT_S, NewValue, NewValues, Records, Update
-from kvclient._services import client
 from kvclient._services.auth import AuthCalls
 from kvclient._services.callbacks import check_callback
-from kvclient._services.changes import OnChange, Watch
+from kvclient._services.changes import OnChange, Watch, check_watch
+from kvclient._services.client import BaseClient
 from kvclient._services.cluster import ClusterCalls
 from kvclient._services.history import HistoryCalls, When
+from kvclient._services.lease import HasLease
 from kvclient._services.maintenance import MaintenanceCalls
 from kvclient._services.quotas import QuotaCalls
 from kvclient._services.watch import WatchBatch, Watcher
@@ -31,8 +34,8 @@ from kvclient._transport.connection import Connections
 from kvclient.aio._settings import Settings
 from kvclient.aio._view import View
 from kvclient.aio.leases import Candidate, Lease, Leases, Lock
-from kvclient.keys import as_bytes, as_text, prefix
-from kvclient.records import Record
+from kvclient.keys import Keys, as_bytes, as_text, prefix
+from kvclient.records import Record, TxnResult, records_of
 
 __all__ = [
     "DELETE",
@@ -56,7 +59,7 @@ __all__ = [
 T = TypeVar("T")
 
 
-class Client(client.Client):
+class Client(BaseClient):
     """An asynchronous client of one cluster.  Use it in an ``async with`` block, or call ``close``.
 
     It connects at the first call, and serves one event loop at a time.  Every call raises `KvClientError` or
@@ -78,15 +81,49 @@ class Client(client.Client):
         self.lease = Leases(connections)
         self.lease._client = self
 
-    async def get_prefix(
-        self, start: str | bytes, *, limit: int = 0, revision: int = 0, at: When | None = None
-    ) -> list[Record]:
-        """Return all records whose keys begin with ``start``, in key order."""
-        return await self._list(prefix(start), limit=limit, revision=revision, at=at)
+    async def get(
+        self,
+        key: str | bytes,
+        *,
+        revision: int = 0,
+        at: When | None = None,
+        is_serializable: bool = False,
+        timeout_s: float | None = None,
+    ) -> Record | None:
+        """Like `kvclient.sync.Client.get`."""
+        pair = await self._get(
+            key, revision=revision, at=at, is_serializable=is_serializable, timeout_s=timeout_s
+        )
+        return None if pair is None else records_of([pair])[0]
 
-    async def delete_prefix(self, start: str | bytes) -> int:
-        """Delete all keys that begin with ``start``; return how many there were."""
-        return await self._delete_prefix(start)
+    async def put(
+        self,
+        key: str | bytes,
+        value: str | bytes = b"",
+        *,
+        lease: int | HasLease | None = None,
+        lease_id: int = 0,
+        ttl_s: int | None = None,
+        timeout_s: float | None = None,
+    ) -> int:
+        """Like `kvclient.sync.Client.put`."""
+        put = await self._put(key, value, lease=lease, lease_id=lease_id, ttl_s=ttl_s, timeout_s=timeout_s)
+        return put.header.revision
+
+    async def delete(self, key: Keys, *, timeout_s: float | None = None) -> bool:
+        """Like `kvclient.sync.Client.delete`."""
+        return (await self._delete(key, timeout_s=timeout_s)).deleted > 0
+
+    async def txn(
+        self,
+        compare: Sequence[rpc_pb2.Compare] = (),
+        success: Sequence[rpc_pb2.RequestOp] = (),
+        failure: Sequence[rpc_pb2.RequestOp] = (),
+        *,
+        timeout_s: float | None = None,
+    ) -> TxnResult:
+        """Like `kvclient.sync.Client.txn`."""
+        return TxnResult.from_message(await self._txn(compare, success, failure, timeout_s=timeout_s))
 
     async def revision_at(self, when: When) -> int:
         """Return the store's revision at ``when``, rounded down to the second."""
@@ -95,6 +132,23 @@ class Client(client.Client):
     async def time_of(self, revision: int) -> datetime | None:
         """Return the second in which a revision was made, in UTC; None if that is unknown."""
         return await self.history.time_of(revision)
+
+    def watch(
+        self,
+        key: Keys,
+        *,
+        start_revision: int = 0,
+        since: When | None = None,
+        timeout_s: float | None = None,
+        callback: OnChange | None = None,
+        prev_kv: bool = False,
+    ) -> Watch:
+        """Like `kvclient.sync.Client.watch`.  ``callback`` runs in a task, and may be ``async``."""
+        check_watch(timeout_s, callback)
+        watcher = self.watch_batches(
+            key, start_revision=start_revision, since=since, prev_kv=prev_kv, timeout_s=timeout_s
+        )
+        return Watch(watcher, callback)
 
     def watch_prefix(
         self,
@@ -106,8 +160,8 @@ class Client(client.Client):
         callback: OnChange | None = None,
         prev_kv: bool = False,
     ) -> Watch:
-        """Watch all keys that begin with ``start``.  Unlike `watch`, this yields each `Change` by itself."""
-        watcher = self.watch(
+        """Watch all keys that begin with ``start``."""
+        return self.watch(
             prefix(start),
             start_revision=start_revision,
             since=since,
@@ -115,7 +169,6 @@ class Client(client.Client):
             callback=callback,
             prev_kv=prev_kv,
         )
-        return Watch(watcher)
 
     @overload
     async def update(
@@ -149,14 +202,13 @@ class Client(client.Client):
         """Like `kvclient.sync.Client.update`.  ``function`` may be a coroutine function."""
         check_callback("function", function)
         name = as_text(as_bytes(key))
-        # Pass ``ttl_s`` only if it is set, because a subclass may override `update_many` without it.
-        ttl = {} if ttl_s is None else {"ttl_s": ttl_s}
 
         async def change(old: Records) -> NewValues:
             value = function(old[name])
             return {name: await value if isinstance(value, Awaitable) else value}
 
-        return (await self.update_many([name], change, timeout_s=timeout_s, receipts=receipts, **ttl))[name]
+        records = await self.update_many([name], change, timeout_s=timeout_s, receipts=receipts, ttl_s=ttl_s)
+        return records[name]
 
     async def update_many(
         self,
@@ -197,7 +249,6 @@ class Client(client.Client):
         """Like `kvclient.sync.Client.settings`."""
         return Settings(partial(Tracker, self, start, stale_after_s), LastGood(start, model))
 
-    @also_named(ttl="ttl_s")
     def registration(
         self, key: str | bytes, value: str | bytes, *, ttl_s: int = REGISTRATION_TTL_S
     ) -> Registration:
@@ -205,7 +256,6 @@ class Client(client.Client):
         return Registration(self, key, value, ttl_s)
 
     @refusing("timeout", LOCK_TIMEOUT_ADVICE)
-    @also_named(ttl="ttl_s", blocking_timeout="timeout_s")
     def lock(
         self,
         name: str,
@@ -219,7 +269,6 @@ class Client(client.Client):
         check_callback("on_lost", on_lost)
         return Lock(self, name, ttl_s, timeout_s, on_lost, raise_if_lost)
 
-    @also_named(ttl="ttl_s")
     def election(self, name: str, *, ttl_s: int = DEFAULT_TTL_S, on_lost: OnLost | None = None) -> Candidate:
         """Like `kvclient.sync.Client.election`."""
         check_callback("on_lost", on_lost)

@@ -7,13 +7,12 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from typing import Self
 
-from kvclient._base.arguments import also_named
 from kvclient._recipes.holders import BaseElection, BaseLease, BaseLock, Holder, Leased
 from kvclient._recipes.queueing import first_in
 from kvclient._recipes.session import DEFAULT_TTL_S
 from kvclient._recipes.tenure import OnLost, Tenure
 from kvclient._services.callbacks import check_callback
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient._services.lease import LeaseCalls
 from kvclient.aio._job import LeaderJob
 from kvclient.aio._view import View
@@ -94,9 +93,8 @@ class Lease(_AsyncLeased, BaseLease):
 class Leases(LeaseCalls):
     """``client.lease``: call it for a `Lease`, or use the calls of etcd's Lease service."""
 
-    _client: Client
+    _client: BaseClient
 
-    @also_named(ttl="ttl_s")
     def __call__(self, ttl_s: int = DEFAULT_TTL_S) -> Lease:
         return Lease(self._client, ttl_s)
 
@@ -109,7 +107,6 @@ class Lock(_AsyncLeased, BaseLock):
             await kv.txn([lock.held_condition], [op_put("invoices/7", "sent")])
     """
 
-    @also_named(timeout_s="timeout", blocking_timeout="timeout")
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         try:
             await self._acquire(self._wait_limit_s(blocking, timeout))
@@ -165,7 +162,7 @@ class Candidate(_AsyncLeased, BaseElection):
             await kv.txn([election.held_condition], [op_put("plan", "v2")])
     """
 
-    def __init__(self, client: Client, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
+    def __init__(self, client: BaseClient, name: str, ttl_s: int, on_lost: OnLost | None) -> None:
         super().__init__(client, name, ttl_s, on_lost)
         self._join_lock = asyncio.Lock()
         self._jobs: set[LeaderJob] = set()

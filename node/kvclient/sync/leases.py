@@ -10,12 +10,11 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import Self
 
-from kvclient._base.arguments import also_named
 from kvclient._recipes.holders import BaseElection, BaseLease, BaseLock, Holder, Leased
 from kvclient._recipes.queueing import first_in
 from kvclient._recipes.tenure import OnLost
 from kvclient._services.callbacks import check_callback, notify
-from kvclient._services.client import Client
+from kvclient._services.client import BaseClient
 from kvclient.errors import LockHeldError, LockLostError
 from kvclient.records import Record
 from kvclient.sync._view import View
@@ -62,7 +61,7 @@ class Lease(_InThread, BaseLease):
     If the lease ends during its block, the client sets `is_lost` and logs a warning.
     """
 
-    def __init__(self, thread: Runner, client: Client, ttl_s: int) -> None:
+    def __init__(self, thread: Runner, client: BaseClient, ttl_s: int) -> None:
         super().__init__(client, ttl_s)
         self._runner = thread
 
@@ -121,7 +120,7 @@ class Lock(_InThread, BaseLock):
     def __init__(
         self,
         thread: Runner,
-        client: Client,
+        client: BaseClient,
         name: str,
         ttl_s: int,
         timeout_s: float | None = None,
@@ -131,7 +130,6 @@ class Lock(_InThread, BaseLock):
         super().__init__(client, name, ttl_s, timeout_s, _in_new_thread(on_lost), raise_if_lost)
         self._runner = thread
 
-    @also_named(timeout_s="timeout", blocking_timeout="timeout")
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """Wait for the lock, and return whether it was acquired.
 
@@ -206,7 +204,7 @@ class Election(_InThread, BaseElection):
     """
 
     def __init__(
-        self, thread: Runner, client: Client, name: str, ttl_s: int, on_lost: OnLost | None = None
+        self, thread: Runner, client: BaseClient, name: str, ttl_s: int, on_lost: OnLost | None = None
     ) -> None:
         super().__init__(client, name, ttl_s, _in_new_thread(on_lost))
         self._runner = thread

@@ -17,7 +17,7 @@ from typing import Final
 
 from aiohttp import web
 from kvclient import KvClientError
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtools.backup.archive import Archive
 from kvtools.backup.archiver import Archiver, Settings
 from kvtools.backup.catalog import Catalog

@@ -16,8 +16,8 @@ from math import inf
 from typing import Final
 
 from kvclient import ConnectionFailedError, KvClientError, TlsConfig
+from kvclient._services.client import Client
 from kvclient._services.maintenance import SnapshotChunk
-from kvclient.aio import Client
 from kvclient.tokens import Credentials
 from kvtools.stores import Key, pack, unpack
 

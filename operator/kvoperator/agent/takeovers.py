@@ -18,8 +18,8 @@ from functools import partial
 from typing import Final
 
 from kvclient import KvClientError
+from kvclient._services.client import Client
 from kvclient._services.follow import control
-from kvclient.aio import Client
 from kvnode.pb.follow_pb2 import FollowState
 from kvtools.changes.threads import in_thread
 from kvtools.stores import DeniedError, StoreError, StoreOptions, open_store

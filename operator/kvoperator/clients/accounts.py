@@ -6,8 +6,8 @@ from dataclasses import asdict
 from typing import Final, Protocol, TypeVar, assert_never
 
 from kvclient import KvClientError
+from kvclient._services.client import Client
 from kvclient._services.quotas import NoQuotasError
-from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError
 from kvclient.keys import KeyRange, as_text
 from kvnode.pb import auth_pb2

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 from typing import Final, Protocol
 
 from kvclient import KvClientError
+from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError
-from kvclient.aio import Client
 from kvnode.pb.follow_pb2 import FollowRequest, FollowState
 
 from kvoperator.errors import MemberError, MemberRefusedError

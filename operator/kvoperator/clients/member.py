@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 import aiohttp
 from google.protobuf.json_format import Parse, ParseError
 from kvclient import ConnectionOptions, KvClientError, LearnerNotReadyError, UnhealthyClusterError
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.errors import (
     AuthenticationFailedError,
     ConnectionFailedError,

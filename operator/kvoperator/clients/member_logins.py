@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvclient import KvClientError
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.errors import AuthenticationFailedError
 from kvclient.tokens import Credentials
 from kvnode.pb import rpc_pb2

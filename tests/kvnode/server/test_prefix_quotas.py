@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from kvclient import Credentials, LeaseNotFoundError, QuotaExceededError, prefix, sync
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.txn import compare_create, op_put
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.errors import CompactedError
 from kvoperator.agent.archiver import ArchiverService
 from kvoperator.agent.main import add_commands

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from kvclient import KvClientError
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvoperator.clients.member import MemberClient
 from kvoperator.errors import MemberRefusedError
 from kvoperator.model.fence import OwnFence

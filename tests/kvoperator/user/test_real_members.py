@@ -6,8 +6,8 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 import pytest
+from kvclient._services.client import Client
 from kvclient._services.follow import control
-from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError, PermissionDeniedError, QuotaExceededError
 from kvclient.tokens import Credentials
 from kvnode.pb.follow_pb2 import FollowRequest

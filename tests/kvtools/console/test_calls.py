@@ -12,10 +12,11 @@ from contextlib import aclosing, suppress
 from unittest.mock import ANY
 
 import pytest
+from kvclient._services.client import Client
 from kvclient._transport.connection import ConnectionOptions
-from kvclient.aio import Client
+from kvclient.aio import Lock
 from kvclient.errors import NoSpaceError, PermissionDeniedError
-from kvclient.keys import KeyRange, prefix
+from kvclient.keys import KeyRange, everything, prefix
 from kvclient.tokens import Credentials
 from kvclient.txn import op_put
 from kvnode import __version__
@@ -40,7 +41,7 @@ def cluster(new_cluster: Callable[..., ClusterProcesses]) -> Iterator[ClusterPro
 @pytest.fixture
 async def store(cluster: ClusterProcesses) -> AsyncIterator[Store]:
     async with Client(cluster.endpoints, **PATIENT) as client:
-        await client.delete(prefix(""))
+        await client.delete(everything())
         yield Store(client)
 
 
@@ -254,7 +255,7 @@ async def test_locks_show_their_process_and_since_when_they_are_held(
 
     monkeypatch.setattr(leases, "_MAX_LEASE_LOOKUPS", asked_leases)
     client, begun_s = store.client, int(time.time())
-    first, second = client.lock("jobs"), client.lock("jobs")
+    first, second = (Lock(client, "jobs", 60, None, None, True) for _ in range(2))
     await first.acquire()
     waiting = asyncio.create_task(second.acquire())
     while len(queue := await until(named_queue)) < 2:

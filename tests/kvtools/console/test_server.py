@@ -7,7 +7,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from kvclient import TlsConfig
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.certificates import TestAuthority
 from kvtest.commands import call_kvctl
 from kvtest.console import Console, running_console

@@ -8,7 +8,7 @@ import re
 
 import pytest
 from kvclient import prefix
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.commands import call_kvctl, run_client
 from kvtest.processes import ClusterProcesses
 from kvtest.programs import program

@@ -5,7 +5,7 @@ import json
 from collections.abc import Callable
 
 import pytest
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.commands import Finished
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S

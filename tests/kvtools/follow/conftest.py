@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.processes import ClusterProcesses, MemberFiles
 from kvtest.programs import program
 from kvtest.waiting import DEADLINE_S

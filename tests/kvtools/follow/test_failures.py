@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 from grpc import StatusCode, aio
+from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError
-from kvclient.aio import Client
 from kvclient.errors import CompactedError, KvClientError
 from kvclient.keys import everything
 from kvclient.methods import ALARM

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError
-from kvclient.aio import Client
 from kvclient.errors import AuthenticationFailedError, KvClientError
 from kvclient.methods import ALARM
 from kvclient.tokens import Credentials

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.tokens import Credentials
 from kvtest.documents import blocks
 from kvtest.following import caught_up

@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError, OtherSourceError
-from kvclient.aio import Client
 from kvclient.errors import KvClientError
 from kvclient.keys import everything
 from kvclient.methods import ROLE_LIST, TXN

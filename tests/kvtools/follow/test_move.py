@@ -5,9 +5,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
+from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError
-from kvclient.aio import Client
 from kvclient.errors import CompactedError, KvClientError, LeaseNotFoundError
 from kvclient.keys import everything, prefix
 from kvclient.tls import TlsConfig

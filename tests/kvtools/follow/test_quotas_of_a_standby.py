@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import pytest
 from kvclient import QuotaExceededError
+from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError
-from kvclient.aio import Client
 from kvtest.chaos.quotas import counted_usage
 from kvtest.following import following
 from kvtest.processes import ClusterProcesses

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.following import following
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S

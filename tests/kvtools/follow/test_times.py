@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 import pytest
+from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.history import UnknownTimeError
-from kvclient.aio import Client
 from kvnode.server.follow.relay import Link
 from kvtest.following import following
 from kvtest.processes import ClusterProcesses

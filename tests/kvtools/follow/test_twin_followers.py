@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import Callable
 
 import pytest
+from kvclient._services.client import Client
 from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError
-from kvclient.aio import Client
 from kvnode.pb.follow_pb2 import FollowState
 from kvtest.following import caught_up, contents, following
 from kvtest.processes import ClusterProcesses

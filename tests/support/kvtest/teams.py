@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kvclient import TlsConfig, prefix
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.certificates import TestAuthority
 from kvtest.one_address import OneAddress
 from kvtest.processes import ClusterProcesses

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from kvclient import FutureRevisionError, KvClientError, TlsConfig, prefix
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.effort import IS_THOROUGH
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S, until

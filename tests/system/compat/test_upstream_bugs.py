@@ -11,7 +11,7 @@ import pytest
 from google.protobuf.message import Message
 from grpc import aio
 from kvclient import everything, prefix
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.pb.auth_pb2 import Permission
 from kvnode.pb.kv_pb2 import Event

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S
 

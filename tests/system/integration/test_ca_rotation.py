@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 
 from kvclient import ConnectionFailedError, TlsConfig
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvoperator.clients.tls import client_tls
 from kvtest.certificates import TestAuthority
 from kvtest.processes import ClusterProcesses, MemberFiles

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 from kvclient import KvClientError, NoSpaceError, prefix
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest import faulty_disk
 from kvtest.processes import ClusterProcesses, MemberProcess
 from kvtest.waiting import until

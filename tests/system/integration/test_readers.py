@@ -9,7 +9,7 @@ import grpc
 import pytest
 import pytest_asyncio
 from kvclient import KvClientError, NoSpaceError
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.methods import ALARM
 from kvnode.pb import rpc_pb2
 from kvnode.pb.health_pb2 import HealthCheckResponse

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 import pytest_asyncio
 from kvclient import KvClientError, LeaseNotFoundError, prefix
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.methods import MOVE_LEADER
 from kvnode.pb import rpc_pb2
 from kvnode.status import StatusCode

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from grpc import aio
 from kvclient import Credentials, methods
+from kvclient._services.client import Client
 from kvclient._transport.channel import call_once
-from kvclient.aio import Client
 from kvnode.pb import rpc_pb2
 from kvtest.members.relayed import relayed
 from kvtest.processes import command_after, server_command

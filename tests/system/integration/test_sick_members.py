@@ -10,9 +10,9 @@ import aiohttp
 import grpc
 import pytest
 from kvclient import KvClientError, prefix
+from kvclient._services.client import Client
 from kvclient._transport.grpc_errors import error_from_rpc
 from kvclient._transport.options import ConnectionOptions
-from kvclient.aio import Client
 from kvclient.methods import LEASE_KEEP_ALIVE as RENEW
 from kvclient.methods import PUT, WATCH
 from kvnode.pb import rpc_pb2 as pb

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from grpc import aio
 from kvclient import KvClientError
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvnode.apply.commands import CommandKind, encode_command
 from kvnode.pb import rpc_pb2
 from kvnode.raft.types import Entry, EntryKind

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from kvclient import CompactedError, NoSpaceError, everything
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvnode.mvcc.index_copy import decode_first
 from kvnode.pb import rpc_pb2
 from kvnode.storage.index_file import read_index

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvclient import KvClientError
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvtest.chaos.network import Network, missing_tools, start_inside
 from servers import SERVERS, Cluster, command_of, running_cluster
 from vs_etcd import let_the_first_lead, say, wait_for_write

@@ -295,7 +295,7 @@ async def _replay(member: MemberProcess, first: int, last: int) -> dict[int, lis
         return received
     async with (
         Client(member.client_url, timeout_s=10.0) as client,
-        client.watch(everything(), start_revision=first) as watcher,
+        client.watch_batches(everything(), start_revision=first) as watcher,
         asyncio.timeout(_SETTLE_S),
     ):
         await _collect(watcher, last, received)

@@ -11,7 +11,7 @@ import sys
 import time
 
 import grpc
-from kvclient import ConnectionFailedError, KvClientError, prefix
+from kvclient import ConnectionFailedError, KvClientError
 from kvclient.aio import Client
 from kvclient.methods import PUT
 from kvnode.pb.rpc_pb2 import PutRequest
@@ -66,12 +66,12 @@ async def until_admitted() -> None:
 
 async def stay_connected() -> None:
     await until_admitted()
-    async with Client.from_env(timeout_s=90) as client, client.watch(prefix(PREFIX)) as watch:
+    async with Client.from_env(timeout_s=90) as client, client.watch_prefix(PREFIX) as watch:
         lease = await client.lease.grant(120)
         async with client.lease.keep(lease.ID) as keeper, asyncio.TaskGroup() as group:
             group.create_task(write(client.put))
-            async for batch in watch:
-                progress["watched"] += len(batch.events)
+            async for _ in watch:
+                progress["watched"] += 1
                 progress["has_lease"] = not keeper.is_lost
 
 

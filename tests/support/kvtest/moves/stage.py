@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.keys import everything
 from kvtest.chaos.clients import Load
 from kvtest.chaos.history import History, WatchLog
