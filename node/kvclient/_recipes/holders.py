@@ -18,6 +18,7 @@ from kvclient._recipes.state import State
 from kvclient._recipes.tenure import OnLost
 from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
 from kvclient._services.client import BaseClient
+from kvclient._services.lease import LEASE_LOST, is_success
 from kvclient.errors import LeaseNotFoundError, LockLostError, NotElectedError
 from kvclient.keys import as_bytes, as_text
 from kvclient.records import Record
@@ -42,7 +43,11 @@ class Holder:
     @property
     def is_lost(self) -> bool:
         # A forked child doesn't learn when its parent loses the lease, so it must not rely on it.
-        return self.is_inherited or self.session.is_lost or bool(self.tenure and self.tenure.is_lost)
+        return self.is_inherited or self.session._telling(self.has_ended())
+
+    def has_ended(self) -> bool:
+        """Like `is_lost`, but the program doesn't learn the result."""
+        return self.session._has_ended() or bool(self.tenure and self.tenure._has_ended())
 
     async def end(self) -> bool:
         """Revoke the lease, which deletes the keys that depend on it.  Return whether nothing was lost."""
@@ -53,7 +58,7 @@ class Holder:
             if self.tenure:
                 await self.tenure._finish()
         finally:
-            self.was_lost = not await self.session.close() or self.is_lost
+            self.was_lost = not await self.session.close() or self.has_ended()
         return not self.was_lost
 
 
@@ -85,8 +90,16 @@ class Leased(ABC):
         holder = self._current()
         return None if holder is None or holder.is_inherited else holder
 
+    def _on_exit(self, holder: Holder | None, error: object) -> None:
+        if holder and holder.was_lost and is_success(error):
+            self._raise_unless_handled(holder)
+
+    def _raise_unless_handled(self, holder: Holder) -> None:
+        if not holder.session._is_loss_known:
+            raise LeaseNotFoundError(LEASE_LOST)
+
     def _remove(self, holder: Holder) -> None:
-        holder.was_lost |= holder.is_lost and not holder.is_inherited
+        holder.was_lost |= not holder.is_inherited and holder.has_ended()
         try:
             self._holders.remove(holder)
         except ValueError:  # It never got the lock, or another thread is ending it too.
@@ -117,8 +130,9 @@ class BaseLease(Leased):
     async def _revoke(self) -> None:
         for holder in self._holders.copy():
             if holder.session.lease_id == self._id:
-                # The revocation is deliberate, so suppress the session's warning about a lost lease.
+                # The revocation is deliberate, so it gets neither a warning nor an error.
                 holder.session._loss_reporters += 1
+                holder.session._is_loss_known = True
         try:
             await self._client._connections.releases.run(self._client.lease.revoke(self._id))
         except LeaseNotFoundError:
@@ -204,6 +218,10 @@ class BaseLock(Leased):
                 return holder
         return current
 
+    def _raise_unless_handled(self, holder: Holder) -> None:
+        if self._raise_if_lost:
+            raise LockLostError("the lock was lost before it was released")
+
     def _require_holder(self) -> Holder:
         if holder := self._own_holder():
             return holder
@@ -271,6 +289,10 @@ class BaseElection(Leased):
         if not (self._is_elected and self._own_holder()):
             raise NotElectedError("election: not leader")
         return self._election.held_condition
+
+    def _raise_unless_handled(self, holder: Holder) -> None:
+        if holder.tenure and holder.tenure._has_ended() and not holder.session._is_loss_known:
+            raise NotElectedError(f"the lead of {as_text(self._name)!r} was lost before the end of its block")
 
     def _on_join(self, holder: Holder) -> None:
         self._is_elected = False

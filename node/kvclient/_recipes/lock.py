@@ -127,7 +127,7 @@ class Mutex(Tenure):
         except KvClientError:
             self._place = self._place or place
             raise
-        if not was_held:
+        if self._session._telling(not was_held):
             raise LockLostError("the lock was lost before it was released")
 
     async def __aenter__(self) -> Self:

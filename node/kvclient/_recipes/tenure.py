@@ -71,7 +71,10 @@ class Tenure:
     @property
     def is_lost(self) -> bool:
         """Whether the session has ended, or the key was deleted.  It stays true after the release."""
-        return self._was_lost or (self._held_place is not None and self._session.is_lost)
+        return self._session._telling(self._has_ended())
+
+    def _has_ended(self) -> bool:
+        return self._was_lost or (self._held_place is not None and self._session._has_ended())
 
     @property
     def held_condition(self) -> rpc_pb2.Compare:
@@ -88,11 +91,12 @@ class Tenure:
 
     async def owned(self) -> bool:
         """Ask the cluster whether this session holds the lock, or leads."""
-        return await self._confirm(partial(find_first, self._session.client, self._name))
+        is_held = await self._confirm(partial(find_first, self._session.client, self._name))
+        return not self.is_lost and is_held
 
     async def _confirm(self, look_up: Callable[[Place], Awaitable[object]]) -> bool:
         place = self._held_place
-        if place is None or self.is_lost:
+        if place is None or self._has_ended():
             return False
         is_held = await look_up(place) is not None
         if not is_held:
@@ -203,7 +207,7 @@ class Tenure:
 
         If the request fails, the key may still exist.  A held lock then stays held, and monitoring resumes.
         """
-        was_lost = self.is_lost
+        was_lost = self._has_ended()
         held, self._held_place = self._held_place, None
         self._stop_monitoring()
         try:
@@ -278,6 +282,7 @@ class Tenure:
         was_known, self._was_lost = self._was_lost, True
         if not was_known:
             if self._on_lost is not None and self._monitors:
+                self._session._is_loss_known = True
                 in_background(notify_async(self._on_lost))
             else:
                 logger.warning("the lock or election %r was lost: %s", as_text(self._name), reason)

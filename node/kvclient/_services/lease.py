@@ -27,7 +27,7 @@ from kvclient.errors import (
 )
 from kvclient.tokens import token_metadata
 
-__all__ = ["HasLease", "LeaseCalls", "LeaseKeeper"]
+__all__ = ["LEASE_LOST", "HasLease", "LeaseCalls", "LeaseKeeper", "is_success"]
 
 logger = logging.getLogger(__name__)
 
@@ -39,9 +39,15 @@ _RENEWALS_PER_TTL: Final = 3
 # While users and roles are being changed, a new token may be outdated before it is used.
 _TOKEN_RENEWALS: Final = 3
 
+LEASE_LOST: Final = "the lease was lost before the end of its block, and its keys with it"
 _GONE_TEXT: Final = "etcdserver: requested lease not found"
 
 Stream = aio.StreamStreamCall[rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse]
+
+
+def is_success(error: object) -> bool:
+    """Whether a block that ends with this exception, or None, looks like a success."""
+    return error is None or (isinstance(error, SystemExit) and error.code in (None, 0))
 
 
 @runtime_checkable
@@ -143,7 +149,7 @@ class LeaseKeeper:
         async with kv.lease.keep(granted.ID):
             await kv.put("workers/a", "busy", lease_id=granted.ID)
 
-    If the lease is lost while nobody awaits `lost`, the keeper logs a warning.
+    If the lease is lost, the block ends with `LeaseNotFoundError`, unless `is_lost` or `lost` has told you.
     """
 
     def __init__(self, calls: LeaseCalls, lease_id: int) -> None:
@@ -153,10 +159,19 @@ class LeaseKeeper:
         self._expires_s = inf
         #: How many callers report a loss themselves.  The keeper logs it only if there is none.
         self._loss_reporters = 0
+        #: Whether the program has been told of a loss.  Otherwise the end of its block raises.
+        self._is_loss_known = False
 
     @property
     def is_lost(self) -> bool:
         """Whether the lease is gone, or could not be renewed in time."""
+        return self._telling(self._has_ended())
+
+    def _telling(self, is_lost: bool) -> bool:
+        self._is_loss_known |= is_lost
+        return is_lost
+
+    def _has_ended(self) -> bool:
         # Check the clock too: after a frozen process or a blocked event loop, the task hasn't noticed yet.
         task = self._task
         return task is not None and (task.done() or time.monotonic() > self._expires_s)
@@ -171,6 +186,7 @@ class LeaseKeeper:
             await asyncio.wait([task])
         finally:
             self._loss_reporters -= 1
+        self._is_loss_known = True
         error = None if task.cancelled() else task.exception()
         if isinstance(error, KvClientError):
             return error
@@ -180,13 +196,20 @@ class LeaseKeeper:
         self._start_renewing(inf)
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        if not await self._end() and not self._is_loss_known and is_success(error):
+            raise LeaseNotFoundError(LEASE_LOST)
+
+    async def _end(self) -> bool:
+        """Stop renewing, and return whether the lease has lasted."""
+        has_ended = self._has_ended()
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
+        return not has_ended
 
     def _start_renewing(self, expires_s: float, ttl_s: int = 0, *, is_new: bool = False) -> None:
-        self._expires_s = expires_s
+        self._expires_s, self._is_loss_known = expires_s, False
         self._task = in_background(self._renew_forever(ttl_s, min(_FIRST_RENEWAL_S, ttl_s / 10) * is_new))
 
     async def _renew_forever(self, ttl_s: int, delay_s: float) -> None:

@@ -39,6 +39,11 @@ class _AsyncLeased(Leased):
         self._remove(holder)
         return await holder.end()
 
+    async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        if holder := self._own_holder():
+            await self._end(holder)
+            self._on_exit(holder, error)
+
 
 class Lease(_AsyncLeased, BaseLease):
     """Like `kvclient.sync.Lease`, but ``remaining_ttl`` and ``keys`` are coroutine methods, not properties.
@@ -85,10 +90,6 @@ class Lease(_AsyncLeased, BaseLease):
         self._on_enter(await self._begin(self._id_to_enter()))
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        if holder := self._own_holder():
-            await self._end(holder)
-
 
 class Leases(LeaseCalls):
     """``client.lease``: call it for a `Lease`, or use the calls of etcd's Lease service."""
@@ -133,15 +134,6 @@ class Lock(_AsyncLeased, BaseLock):
     async def __aenter__(self) -> Self:
         await self._acquire(self._timeout_s)
         return self
-
-    async def __aexit__(self, failure: object = None, *_: object) -> None:
-        if (
-            (holder := self._own_holder())
-            and not await self._end(holder)
-            and self._raise_if_lost
-            and not failure
-        ):
-            raise LockLostError("the lock was lost before it was released")
 
     async def _acquire(self, timeout_s: float | None) -> None:
         holder = await self._begin()
@@ -217,8 +209,10 @@ class Candidate(_AsyncLeased, BaseElection):
         self._is_in_block = True
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        holder = None if self._jobs else self._own_holder()  # A job handles its losses.
         await self._after_job(self._exit)
+        self._on_exit(holder, error)
 
     @asynccontextmanager
     async def _term(self, value: bytes) -> AsyncIterator[Tenure]:

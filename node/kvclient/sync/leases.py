@@ -48,6 +48,11 @@ class _InThread(Leased):
         finally:
             self._runner.let_go(holder)
 
+    def __exit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        if holder := self._current():
+            self._end(holder)
+            self._on_exit(holder, error)
+
 
 class Lease(_InThread, BaseLease):
     """A lease.  The keys that were put with it are deleted when it ends.
@@ -58,7 +63,7 @@ class Lease(_InThread, BaseLease):
     A ``with`` block renews it in the background, and revokes it at the end.  Without ``with``, it is granted
     at its first use, and expires ``ttl_s`` after that or after the last ``refresh``.
 
-    If the lease ends during its block, the client sets `is_lost` and logs a warning.
+    If the lease is lost, its block ends with `LeaseNotFoundError`, unless `is_lost` has told you.
     """
 
     def __init__(self, thread: Runner, client: BaseClient, ttl_s: int) -> None:
@@ -74,7 +79,9 @@ class Lease(_InThread, BaseLease):
         """Whether the lease has expired.  Without ``with``, this asks the cluster."""
         if holder := self._own_holder():
             return holder.is_lost
-        return bool(self._granting_pid or self._holders) and self.remaining_ttl < 0
+        if self._granting_pid or self._holders:
+            return self.remaining_ttl < 0
+        return bool(self._last and self._last.was_lost)
 
     @property
     def remaining_ttl(self) -> int:
@@ -102,10 +109,6 @@ class Lease(_InThread, BaseLease):
     def __enter__(self) -> Self:
         self._on_enter(self._begin(self._id_to_enter()))
         return self
-
-    def __exit__(self, *_: object) -> None:
-        if holder := self._current():
-            self._end(holder)
 
 
 class Lock(_InThread, BaseLock):
@@ -178,12 +181,6 @@ class Lock(_InThread, BaseLock):
         self._acquire(self._timeout_s)
         return self
 
-    def __exit__(self, failure: object = None, *_: object) -> None:
-        if holder := self._current():
-            self._end(holder)
-            if holder.was_lost and self._raise_if_lost and not failure:
-                raise LockLostError("the lock was lost before it was released")
-
     def _acquire(self, timeout_s: float | None) -> None:
         holder = self._begin()
         try:
@@ -196,6 +193,9 @@ class Lock(_InThread, BaseLock):
 
 class Election(_InThread, BaseElection):
     """One candidate in an election.  It leads until it resigns, its ``with`` block ends, or it is lost.
+
+    A lost lead ends the block with `NotElectedError`, unless the program has learnt of the loss: through
+    ``is_lost``, ``is_leader``, ``on_lost`` or an error of ``proclaim``.
 
     Example:
         with kv.election("scheduler") as election:
@@ -275,9 +275,10 @@ class Election(_InThread, BaseElection):
         self._is_in_block = True
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self._is_in_block = False
+    def __exit__(self, _kind: object = None, error: object = None, *_: object) -> None:
+        holder, self._is_in_block = self._own_holder(), False
         self._leave()
+        self._on_exit(holder, error)
 
     def _join(self) -> None:
         if self._own_holder() is None:
