@@ -134,3 +134,34 @@ def test_workers_of_celery_take_their_registrations_along(site, tmp_path, monkey
         )
         wait_until(lambda: list((tmp_path / "results").iterdir()))
     assert kv.count_prefix("/shop/workers/") == 0
+
+
+@pytest.mark.parametrize("preload", ["--preload", ""], ids=["preload", "no-preload"])
+@pytest.mark.parametrize(
+    "service",
+    [
+        "preloaded",
+        *(pytest.param(f"{name}_service", marks=pytest.mark.nightly) for name in ("flask", "django")),
+    ],
+)
+def test_each_worker_of_gunicorn_sees_an_edit(site, tmp_path, capfd, service, preload):
+    def greetings():
+        page = json.loads(get(port))
+        return {page[name] for name in ("greeting", "function", "callback") if name in page}
+
+    (_, kv), (port,) = site, free_ports(1)
+    (tmp_path / "gunicorn.conf.py").write_text("def post_worker_init(worker): open(f'{worker.pid}.pid', 'w')")
+    with running(f"gunicorn {preload} --bind 127.0.0.1:{port} --workers 2 {service}:app", tmp_path):
+        wait_until(lambda: len(list(tmp_path.glob("*.pid"))) == 2, what="both workers run")
+        for greeting, other in zip(("one", "two"), tmp_path.glob("*.pid"), strict=True):
+            # With one worker stopped, each answer comes from the other.
+            os.kill(int(other.stem), signal.SIGSTOP)
+            try:
+                wait_until(greetings)
+                kv.put("/shop/settings/greeting", greeting)
+                wait_until(lambda greeting=greeting: greetings() == {greeting})
+            finally:
+                os.kill(int(other.stem), signal.SIGCONT)
+    assert capfd.readouterr().err.count("the process has forked") == 2 * (
+        service == "preloaded" and bool(preload)
+    )

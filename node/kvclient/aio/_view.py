@@ -8,6 +8,7 @@ from kvclient._base.tasks import in_background
 from kvclient._recipes.state import State
 from kvclient._recipes.tracker import Tracker
 from kvclient._services.callbacks import notify_async
+from kvclient._transport.forking import FORKS
 from kvclient.errors import ClientClosedError, KvClientError
 
 __all__ = ["View"]
@@ -83,6 +84,8 @@ class View:
     def _started_tracker(self) -> Tracker:
         if not self._tracker.state.revision:
             raise RuntimeError("the view has not read its keys yet: use `async with`, or await start()")
+        if not self._tracker.is_closed:
+            FORKS.check()  # In a forked child, the state would never change again.
         return self._tracker
 
 

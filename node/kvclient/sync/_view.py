@@ -1,5 +1,6 @@
 """The live view of the synchronous client."""
 
+import logging
 import os
 import threading
 from collections.abc import Callable, Iterator
@@ -12,10 +13,13 @@ from kvclient._base.real_time import monotonic
 from kvclient._recipes.state import State
 from kvclient._recipes.tracker import Tracker
 from kvclient._services.callbacks import notify
+from kvclient._transport.forking import FORKS
 from kvclient.errors import ClientClosedError, ForkError, KvClientError
 from kvclient.sync.runner import Runner
 
 __all__ = ["View"]
+
+logger = logging.getLogger(__name__)
 
 
 class View:
@@ -28,8 +32,7 @@ class View:
         print(settings.state.text("color", "blue"))
     """
 
-    #: Whether the callback is the view's own.  It then runs in forked children too, and ends with the view.
-    #: A program's callback keeps its view alive instead.
+    #: Whether the callback is the view's own, and ends with it.  A program's callback keeps its view alive.
     _owns_callback = False
 
     def __init__(
@@ -77,13 +80,14 @@ class View:
                 raise TimeoutError("the view did not meet the condition within timeout_s")
 
     def start(self) -> Self:
-        """Follow the keys again after ``close``.  In a forked child, also run the callback there."""
+        """Follow the keys again after ``close``."""
         self._runner.run(self._start(is_explicit=True))
         return self
 
     def close(self) -> None:
         """Stop following, from any thread.  This waits for a running callback."""
         self._restarts = None
+        FORKS.calling_back.discard(self)
         if self._pid != os.getpid():
             self._replace_tracker(is_closed=True)
         with suppress(ClientClosedError, ForkError):
@@ -119,6 +123,13 @@ class View:
             self._runner.run(self._start(is_explicit=False))
         return self._current
 
+    def _after_fork(self) -> None:
+        try:
+            with suppress(ClientClosedError):
+                self._tracker()
+        except ForkError as error:
+            logger.error("a view can't follow its keys, so its callback gets no more changes: %s", error)
+
     def _replace_tracker(self, *, is_closed: bool) -> None:
         """Replace a tracker that is closed or inherited through a fork.  The new one keeps its state."""
         tracker = self._new_tracker(self._current.state)
@@ -134,8 +145,8 @@ class View:
         self._started_pid = self._pid
         if not tracker.is_closed:
             self._restarts = self._runner.restarts
-        calls_back = is_explicit or self._owns_callback
-        if calls_back and self._callback is not None and self._calling is None:
+        if self._callback is not None and self._calling is None:
+            FORKS.calling_back.add(self)
             arguments = self._runner, tracker, self._callback, None if self._owns_callback else self
             calling = threading.Thread(target=_run_callbacks, args=arguments, daemon=True)
             calling.start()

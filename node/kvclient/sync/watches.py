@@ -22,6 +22,7 @@ class Watch:
 
     When the constructor returns, the server has started the watch, so no later write is missed.  Iteration
     ends when the watch or its client is closed.  In a forked child, it continues independently of the parent.
+    But a callback stays with the parent, because it may do each job once.  The child logs an error.
 
     Attributes:
         error: Why a watch with a callback has failed.  ``close`` raises it.
@@ -41,6 +42,7 @@ class Watch:
         if callback is not None:
             self._calling = threading.Thread(target=self._call, args=[callback], daemon=True)
             self._calling.start()
+            FORKS.calling_back.add(self)
 
     def close(self) -> None:
         """End the watch, from any thread.  This waits for a running callback."""
@@ -85,6 +87,11 @@ class Watch:
         except Exception as error:
             self._failure, self.error = error, as_client_error(error)
             log_failure(error)
+
+    def _after_fork(self) -> None:
+        if not (self._is_closed or self._watcher._is_closed or self.error):
+            self.error = KvClientError("the process has forked: make the watch after the fork, or use a view")
+            log_failure(self.error)
 
     def _own_watcher(self) -> Watcher:
         if self._restarts != self._thread.restarts:

@@ -50,9 +50,9 @@ def wait_for_lock() -> None:
         assert is_done.is_set()
 
 
-def refused() -> None:
+def refused(call=lambda: put("refused")) -> None:
     try:
-        put("refused")
+        call()
     except ForkError as error:
         os._exit(0 if "spawn" in str(error) else 1)
     os._exit(1)
@@ -62,6 +62,8 @@ async def fork_while_connected() -> None:
     async with aio.Client(ENDPOINT, timeout_s=30) as client:
         await client.get("k")
         in_child(refused)
+        async with client.view(SPACE) as view:
+            in_child(lambda: refused(lambda: view.state))
         await client.get("k")
 
 

@@ -25,9 +25,8 @@ def in_worker(fork, work) -> None:
 
 
 def serve() -> None:
-    assert not view.state.is_stale
     told.clear()
-    view.start()
+    assert not view.state.is_stale
     registration.start()
     view.wait(lambda state: "worker" in state)
     told.wait()

@@ -18,7 +18,7 @@ import threading
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from kvclient.errors import ForkError
@@ -34,6 +34,8 @@ _NATIVE_TIMEOUT_S: Final = 0.5
 # either, so a long wait would be wasted.
 _SHORT_TIMEOUT_S: Final = 0.2
 _COLLECT_AFTER_S: Final = 0.05
+# Many children first close all files, fork again or run another program.  They must not connect before that.
+_WAKE_AFTER_S: Final = 0.2
 
 # grpc_shutdown outlives the others for a moment, and holds a lock that the child needs to start grpc.
 _NATIVE_THREADS: Final = ("event_engine", "grpc_global_tim", "lifeguard", "grpc_shutdown")
@@ -61,6 +63,8 @@ class _Forks:
         self.unguarded: WeakSet[object] = WeakSet()
         #: The open channels of all clients.
         self.channels: WeakSet[object] = WeakSet()
+        #: Views and watches with a callback, whose thread no child inherits.  Each has ``_after_fork``.
+        self.calling_back: WeakSet[Any] = WeakSet()
         self.has_connected = False
         self._pid = os.getpid()
         self._pid_check_lock = threading.RLock()
@@ -116,6 +120,12 @@ class _Forks:
         self._inherited.append(self.threads)
         self.lock, self.threads, self._resume_callbacks = threading.RLock(), set(), ExitStack()
         self._pid, self._breaks_child = os.getpid(), None
+
+    def wake_callbacks(self) -> None:
+        for each in self.calling_back:
+            timer = threading.Timer(_WAKE_AFTER_S, each._after_fork)
+            timer.daemon = True
+            timer.start()
 
     def _wait_for_grpc(self) -> None:
         pause_s = _COLLECT_AFTER_S
@@ -178,3 +188,4 @@ FORKS: Final = _Forks()
 # that are registered later run first, so this file imports those two modules before it registers its own.
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=FORKS.before, after_in_parent=FORKS.in_parent, after_in_child=FORKS.in_child)
+    os.register_at_fork(after_in_child=FORKS.wake_callbacks)
