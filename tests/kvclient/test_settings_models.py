@@ -3,6 +3,7 @@
 import json
 import math
 import random
+import re
 import threading
 from collections import deque
 from collections.abc import Sequence
@@ -36,6 +37,7 @@ from pydantic import (
     FilePath,
     IPvAnyAddress,
     Json,
+    JsonValue,
     MongoDsn,
     PostgresDsn,
     PrivateAttr,
@@ -46,6 +48,7 @@ from pydantic import (
     model_validator,
 )
 from pydantic.alias_generators import to_camel
+from pydantic_settings import BaseSettings
 from typing_extensions import TypedDict
 
 
@@ -141,13 +144,99 @@ def test_settings_equal_the_model_of_an_imported_document(
     (file := tmp_path / f"file.{suffix}").write_text(dump(documents))
     done = kvctl("import", str(file), "--under", space, "--nulls=text", "--yes")
     assert done.code == 0, done.error_text
+    refused = 0
     with Client(single.endpoints) as kv:
         for (model, _), (name, document) in zip(models, documents.items(), strict=True):
-            with kv.settings(f"{space}{name}/", model) as settings:
-                assert settings.current == model.model_validate(document), document
+            try:
+                with kv.settings(f"{space}{name}/", model) as settings:
+                    assert settings.current == model.model_validate(document), document
+            except ValueError as error:
+                assert re.search("may be None or text|name has a slash", str(error)), document  # noqa: PT017
+                refused += 1
+    assert refused < len(models) / 4
 
 
-def test_an_imported_null_is_none_unless_the_field_takes_text(single, kvctl, space, tmp_path):
+class Item(BaseModel):
+    limit: int = 1
+
+
+class Open(BaseModel, extra="allow"):
+    pass
+
+
+def loose_document(rng):
+    """Return a type that takes several kinds of values, and a value for it."""
+    texts = ("blue", "10.0.0.1", "5s", "a/b", "", "false", "5", "null", "no", "[]", "{}", "1e3", "2026-01-02")
+
+    def scalar():
+        return rng.choice([None, True, False, 0, -7, 1.5, 1e-9, 1e30, *texts, *texts[:5]])
+
+    def mapping(make):
+        return {name: make() for name in rng.sample(["a", "b", "c", "0", "/login", "d/e"], rng.randint(0, 2))}
+
+    def anything():
+        return rng.choice([scalar, scalar, scalar, lambda: [scalar()], lambda: mapping(scalar), list])()
+
+    return rng.choice(
+        [
+            *((kind, anything()) for kind in (Any, JsonValue)),
+            *((kind, mapping(anything)) for kind in (dict, dict[str, Any], dict[str, JsonValue], Open)),
+            (list[Any], [anything()]),
+            (dict[str, int], mapping(lambda: 10)),
+            (dict[str, Item], mapping(lambda: rng.choice([{}, {"limit": 5}]))),
+            *((kind | None, rng.choice([None, *texts])) for kind in (str, SecretStr)),
+            (int | str, rng.choice([5, *texts])),
+            (str | bool, rng.choice([False, *texts])),
+            (float | str | None, rng.choice([None, 0.5, *texts])),
+            (list[str] | str, rng.choice([[], ["a"], *texts])),
+            (list[str] | dict[str, str], rng.choice([[], ["a"], mapping(lambda: "blue")])),
+        ]
+    )
+
+
+@pytest.mark.parametrize(("suffix", "dump"), [("json", json.dumps), ("yaml", yaml.safe_dump)])
+def test_a_value_arrives_as_its_file_meant_it_or_is_refused_with_its_key(
+    single, kvctl, space, tmp_path, seed_offset, suffix, dump
+):
+    print("seed", seed := f"{suffix}-{seed_offset}")
+    rng, accepted, count = random.Random(seed), 0, effort(600)
+    with Client(single.endpoints) as kv:
+        for number in range(count):
+            kind, value = loose_document(rng)
+            model, prefix = create_model("One", x=(kind, "default")), f"{space}{number}/"
+            (file := tmp_path / f"file.{suffix}").write_text(dump({"x": value}))
+            done = kvctl("import", str(file), "--under", prefix, "--nulls=text", "--yes")
+            if done.code:
+                assert "'/login' would lose its slash" in done.error_text
+                continue
+            try:
+                with kv.settings(prefix, model) as settings:
+                    assert settings.current == model.model_validate({"x": value}), (kind, value)
+                accepted += 1
+            except ValueError as error:
+                assert f"{prefix}x" in str(error), (kind, value)  # noqa: PT017
+    assert accepted > count / 5
+
+
+def test_a_field_of_json_or_with_a_validator_reads_any_text():
+    assert field(dict[str, Json[Any]], {}, {"x/a": "false", "x/b": '"false"'}) == {"a": False, "b": "false"}
+    assert field(Annotated[Any, BeforeValidator(json.loads)], None, {"x": "5"}) == 5
+    assert field(int | float | bool, 0, {"x": "1.5"}) == 1.5
+
+
+def test_a_class_whose_sources_leave_out_the_keys_is_refused():
+    class OwnSources(BaseSettings):
+        value: int = 1
+
+        @classmethod
+        def settings_customise_sources(cls, _, env_settings, **_others):
+            return (env_settings,)
+
+    with pytest.raises(ValueError, match="OwnSources would ignore all keys"):
+        read(OwnSources, {})
+
+
+def test_an_imported_null_is_none_or_refused_if_the_field_takes_text(single, kvctl, space, tmp_path):
     class Nulls(BaseModel):
         limit: int | None = 3
         ratio: float | bool | None = 0.5
@@ -162,9 +251,10 @@ def test_an_imported_null_is_none_unless_the_field_takes_text(single, kvctl, spa
     assert done.code == 0, done.error_text
     with Client(single.endpoints) as kv, kv.settings(space, Nulls) as settings:
         assert settings.current == Nulls.model_validate(yaml.safe_load(text))
-    for kind in str | None, int | str | None, Literal["null"] | None:
-        assert field(kind, None, {"x": "null"}) == "null"
-    assert field(Annotated[int | None, BeforeValidator(len)], None, {"x": "null"}) == 4
+    for kind in str | None, int | str | None, Literal["null"] | None, SecretStr | None:
+        with pytest.raises(ValueError, match="s/x: this may be None or text"):
+            field(kind, None, {"x": "null"})
+    assert field(str | None, None, {"x": "~"}) == "~"
     with pytest.raises(ValueError, match="s/x: Input should be a valid integer, unable to parse"):
         field(int, 3, {"x": "null"})
 
@@ -398,7 +488,6 @@ NUMBERED = {"x/0": "a", "x/1": "b"}
         (Json[list[str]], [], ["a", "b"]),
         (RootModel[list[str]], None, RootModel[list[str]](["a", "b"])),
         (dict[int, str], {5: "c"}, {0: "a", 1: "b"}),
-        (Any, None, {"0": "a", "1": "b"}),
         (Annotated[list[str], BeforeValidator(sorted)], [], ["a", "b"]),
     ],
 )
@@ -451,7 +540,7 @@ def test_null_works_beside_a_validator_that_reads_other_fields(mode):
         def only_if_on(cls, value, info):
             return value if info.data["is_on"] else None
 
-    assert read(Limits, {"size": "null", "name": "null"}) == Limits(size=None, name="null")
+    assert read(Limits, {"size": "null", "name": "~"}) == Limits(size=None, name="~")
 
 
 def test_a_converted_default_is_never_put_back_unchecked():
@@ -534,7 +623,7 @@ def test_a_model_that_takes_or_forbids_any_key_ignores_none(caplog):
     class Forbids(App, extra="forbid"):
         pass
 
-    assert (read(Renames, {"verbose": "1"}).debug, read(Allows, {"verbose": "1"}).verbose) == (True, "1")
+    assert (read(Renames, {"verbose": "1"}).debug, read(Allows, {"verbose": "a"}).verbose) == (True, "a")
     assert not caplog.messages
     with pytest.raises(ValueError, match="s/verbose: Extra inputs"):
         read(Forbids, {"verbose": "1"})

@@ -4,13 +4,13 @@ This imports pydantic late, when the program has done so already.
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
-__all__ = ["MISSING", "Field", "arguments_of", "copied", "environment_of"]
+__all__ = ["MISSING", "Field", "arguments_of", "copied", "sources_of"]
 
 MISSING: Final = object()
 
@@ -82,21 +82,24 @@ def arguments_of(cls: Any, default: Any, fields: dict[str, Field]) -> dict[str, 
     return {name: name in same for name in names if name in needed or name not in same}
 
 
-def environment_of(cls: Any) -> list[Mapping[str, Any]]:
-    """Return what each source of a pydantic-settings class has, such as its variables and its .env file."""
+def sources_of(cls: Any) -> list[Callable[[], Mapping[str, Any]]]:
+    """Return the sources of a pydantic-settings class, such as its variables and its .env file."""
     if not hasattr(cls, "settings_customise_sources"):
         return []
     library = import_module("pydantic_settings")
+    keys = library.InitSettingsSource(cls, {})
     sources = cls.settings_customise_sources(
         cls,
-        init_settings=library.InitSettingsSource(cls, {}),
+        init_settings=keys,
         env_settings=library.EnvSettingsSource(cls),
         dotenv_settings=library.DotEnvSettingsSource(cls),
         file_secret_settings=library.SecretsSettingsSource(cls),
     )
+    if keys not in sources:
+        raise ValueError(f"{cls.__name__} would ignore all keys: add init_settings to its sources")
     if arguments := cls.model_config.get("cli_parse_args"):
         sources = (*sources, library.CliSettingsSource(cls, cli_parse_args=arguments))
-    return [source() for source in sources]
+    return list(sources)
 
 
 def copied(value: Any) -> Any:

@@ -4,16 +4,19 @@ Keys are only text in folders.  The model's fields decide what they mean: which 
 has no field, and which default fills the rest of a nested model.  This reads the fields from the model's
 core schema, which has the same form for models, dataclasses and typed dicts.  It makes only the input: every
 value of the settings is the result of the model's own validation.
+
+An import drops a file's types.  So where a field takes two values that give the same keys, they are refused.
 """
 
 import json
+import re
 from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from kvclient._recipes.model_defaults import MISSING, Field, arguments_of, copied, environment_of
+from kvclient._recipes.model_defaults import MISSING, Field, arguments_of, copied, sources_of
 
 __all__ = ["Folder", "Note", "Shaper", "numbered"]
 
@@ -33,6 +36,14 @@ _WRAPPERS: Final = {
     "json-or-python": "json_schema",  # The other one is often code, which can't be read.
     "lax-or-strict": "lax_schema",
 }
+#: Text that JSON or YAML also writes for a null, a boolean, an empty list or mapping, a number or a date.
+_MAY_BE_NO_TEXT: Final = re.compile(
+    r"null|true|false|yes|no|on|off|\[\]|\{\}|[-+]?(0[xob][\da-f_]+|\.?(inf|infinity|nan))"
+    r"|[-+]?(\d[\d_]*(:\d+)*(\.[\d_]*)?|\.\d+)(e[-+]?\d+)?|\d{4}-\d\d?-\d\d?([t ]+\d\d?:.*)?",
+    re.IGNORECASE,
+)
+_AMBIGUOUS: Final = "its field's type doesn't say what this means: declare one type, or Json[...] for a key"
+_SLASH: Final = "no field reads this folder, so it may be an item whose name has a slash"
 _UNKNOWN_SCHEMA: Final = "with this version of pydantic, this folder can't be read"
 _CONVERTED_DEFAULT: Final = "this key is needed, because validation would change or refuse its default"
 
@@ -60,6 +71,7 @@ class _Place(NamedTuple):
     #: The field that tells the types of a union apart.
     tag: object = None
     is_read_early: bool = False
+    is_in_dict: bool = False
 
     def inner(self, name: str) -> "_Place":
         outer = _found(self.environment, [name])
@@ -85,8 +97,12 @@ class Shaper:
     def _shape(self, whole: _Schema, place: _Place) -> Any:
         wrappers, schema = self._unwrap(whole)
         kind, value = schema["type"], place.value
-        if value in ("null", "~") and "nullable" in wrappers and self._refuses(whole, value):
-            return None
+        if value in ("null", "~") and "nullable" in wrappers:
+            if self._refuses(whole, value):
+                return None
+            if value == "null":
+                place.notes.append(Note(place.path[:-1], "this may be None or text: for None, use a default"))
+                return value
         place = place._replace(is_read_early=place.is_read_early or bool(wrappers & _EARLY_VALIDATORS))
         if kind in ("union", "tagged-union"):
             return self._union(schema, place)
@@ -100,8 +116,13 @@ class Shaper:
             place = place._replace(value=folder)
             if kind in _DICTS:
                 values = schema.get("values_schema", _ANY)
-                return {name: self._shape(values, place.inner(name)) for name in folder}
+                return {
+                    key: self._shape(values, place.inner(key)._replace(is_in_dict=True)) for key in folder
+                }
             return self._list(schema, place) if kind in _LISTS else self._class(schema, place)
+        is_plain_text = isinstance(value, str) and not _MAY_BE_NO_TEXT.fullmatch(value)
+        if kind == "any" and place.path and not (is_plain_text or place.is_read_early):
+            place.notes.append(Note(place.path[:-1], _AMBIGUOUS))
         if isinstance(value, str):
             return _choice(schema, value, place.notes) if kind in ("literal", "enum") else value
         if kind == "json":  # The field wants one key, but an import has made a folder.
@@ -141,15 +162,24 @@ class Shaper:
             value = self._shape(choice, own)
             ignored = sum(note.is_ignored for note in own.notes)
             is_default_type = self._unwrap(choice)[1].get("cls") is type(place.default)
-            # Where both fit, a folder stays a dict, and "[]" becomes a list.
+            # A type that takes "[]" or "{}" comes before one that only passes it on.
             form = 0 if isinstance(value, dict) else 1 if isinstance(value, list) else 2
             return (len(own.notes) - ignored, ignored, not is_default_type, form), value, own.notes
 
         choices, tag = schema["choices"], schema.get("discriminator")
         labelled = choices.values() if isinstance(choices, Mapping) else choices
-        results = (ranked(each[0] if isinstance(each, tuple) else each) for each in labelled)
-        _, value, notes = min(results, key=lambda result: result[0])
+        schemas = [each[0] if isinstance(each, tuple) else each for each in labelled]
+        results = list(map(ranked, schemas))
+        rank, value, notes = min(results, key=lambda result: result[0])
         place.notes.extend(notes)
+        if not rank[0] and (isinstance(place.value, dict) or _MAY_BE_NO_TEXT.fullmatch(place.value)):
+            forms = {
+                "text" if self._unwrap(each)[1]["type"] == "str" else type(own)
+                for each, (own_rank, own, _) in zip(schemas, results, strict=True)
+                if own_rank[:2] == rank[:2] and not (isinstance(own, str) and self._refuses(each, own))
+            }
+            if forms >= {dict, list} or (isinstance(place.value, str) and forms > {"text"}):
+                place.notes.append(Note(place.path[:-1], _AMBIGUOUS))
         return value
 
     def _list(self, schema: _Schema, place: _Place) -> list[Any]:
@@ -168,8 +198,9 @@ class Shaper:
         wrappers, body = self._unwrap(schema if schema["type"] == "typed-dict" else schema["schema"])
         if not isinstance(default, Mapping) and (body is schema or not isinstance(default, schema["cls"])):
             default = None
+        sources = sources_of(schema.get("cls"))
         if place.path or any(isinstance(inner, dict) for inner in folder.values()):
-            environment = [*environment, *environment_of(schema.get("cls"))]
+            environment = [*environment, *(source() for source in sources)]
         config, infos = schema.get("config", {}), body["fields"]
         named = infos.items() if isinstance(infos, Mapping) else [(each["name"], each) for each in infos]
         fields = {
@@ -184,9 +215,14 @@ class Shaper:
             for key, value in (getattr(default, "model_extra", None) or {}).items():
                 if not _found(environment, [key]):
                     values.setdefault(key, copied(value))
-        elif extra == "forbid" or not (place.is_read_early or wrappers & _EARLY_VALIDATORS):
-            unread = folder.keys() - {path[0] for each in fields.values() for path in each.paths}
-            place.notes.extend(Note(place.path + name, is_ignored=extra != "forbid") for name in unread)
+        if extra == "forbid" or not (place.is_read_early or wrappers & _EARLY_VALIDATORS):
+            for name in sorted(folder.keys() - {path[0] for each in fields.values() for path in each.paths}):
+                if extra == "allow":
+                    values[name] = self._shape(body.get("extras_schema", _ANY), place.inner(name))
+                elif place.is_in_dict and (isinstance(folder[name], dict) or folder[name] == "{}"):
+                    place.notes.append(Note(place.path + name, _SLASH))
+                else:
+                    place.notes.append(Note(place.path + name, is_ignored=extra != "forbid"))
         return values
 
     def _arguments(self, cls: Any, default: Any, fields: dict[str, Field]) -> dict[str, bool]:

@@ -19,6 +19,7 @@ __all__ = [
     "from_base64",
     "from_string",
     "joined",
+    "nested_key",
     "null_entries",
     "to_string",
 ]
@@ -52,6 +53,15 @@ class BadFileError(Exception):
 def joined(parent: bytes, name: bytes) -> bytes:
     """Return the key of a nested value, with one slash between the parts."""
     return parent.removesuffix(b"/") + b"/" + name.removeprefix(b"/")
+
+
+def nested_key(parent: bytes, name: bytes, line: int) -> bytes:
+    """Like `joined`, but refuse to drop a slash from a name.  An export doubles such a slash."""
+    if name.startswith(b"/") and not name.startswith(b"//"):
+        raise BadFileError(
+            line, f"the nested name {to_string(name)!r} would lose its slash. Remove it, or write two"
+        )
+    return joined(parent, name)
 
 
 def null_entries(key: bytes, line: int, nulls: Nulls | None, problem: str) -> list[Entry]:

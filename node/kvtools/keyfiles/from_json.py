@@ -17,7 +17,7 @@ from kvtools.keyfiles.entries import (
     Nulls,
     from_base64,
     from_string,
-    joined,
+    nested_key,
     null_entries,
     to_string,
 )
@@ -121,7 +121,7 @@ class _Reader:
                 if name in lines:
                     raise BadFileError(at, f"the key {name!r} is already on line {lines[name]}")
                 lines[name] = at
-                yield from self._entries(joined(key, from_string(name, at)), at, depth + 1)
+                yield from self._entries(nested_key(key, from_string(name, at), at), at, depth + 1)
             if not lines:
                 yield key, line, b"{}" if opening == "{" else b"[]"
         elif (value := self.stream.value()) is None:

@@ -15,7 +15,7 @@ from kvtools.keyfiles.entries import (
     Nulls,
     from_base64,
     from_string,
-    joined,
+    nested_key,
     null_entries,
     to_string,
 )
@@ -182,7 +182,7 @@ def _entries(key: bytes, line: int, node: Node, nulls: Nulls | None, depth: int 
     else:
         parts = node if isinstance(node, dict) else {b"%d" % at: item for at, item in enumerate(node)}
         for name, part in parts.items():
-            yield from _entries(joined(key, name), *part, nulls, depth + 1)
+            yield from _entries(nested_key(key, name, part[0]), *part, nulls, depth + 1)
 
 
 def _is_empty_scalar(event: Any) -> bool:
