@@ -25,6 +25,7 @@ __all__ = [
     "FollowedSecret",
     "client_from_env",
     "endpoints_in_use",
+    "refuse_empty_variables",
 ]
 
 FOLDER_VARIABLE: Final = "KVCLUSTER_CREDENTIALS"
@@ -49,6 +50,7 @@ class Access:
 
     @classmethod
     def from_variables(cls) -> Self:
+        refuse_empty_variables()
         return cls(
             endpoints=_split(_variable("ENDPOINTS")),
             user=_variable("USER"),
@@ -213,6 +215,13 @@ def client_from_env(
 def endpoints_in_use() -> set[str]:
     """Return the endpoints that the living clients from `client_from_env` began with."""
     return {endpoint for endpoints in _endpoints_of.copy().values() for endpoint in endpoints}
+
+
+def refuse_empty_variables() -> None:
+    """Raise ValueError where the default would be another cluster, or no TLS."""
+    for name in "KVCTL_ENDPOINTS", "KVCTL_CACERT", "KVCTL_CERT", "KVCTL_KEY":
+        if name in os.environ and not _split(os.environ[name]):
+            raise ValueError(f"{name} is empty: give it a value, or unset it")
 
 
 def _named_prefix(given: Access) -> str:

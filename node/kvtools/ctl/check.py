@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 import click
 from kvclient._services.client import Client
 from kvclient.errors import KvClientError
+from kvclient.keys import everything
 from kvclient.keys import prefix as prefix_range
 
 from kvtools.ctl.commands import LazyGroup
@@ -300,7 +301,8 @@ def _key(prefix: str, size: int) -> bytes:
 
 async def _clean_up(client: Client, prefix: str, *, is_compacted: bool) -> None:
     try:
-        deleted = await client.delete(prefix_range(prefix), timeout_s=_CLEANUP_TIMEOUT_S)
+        keys = prefix_range(prefix) if prefix else everything()  # The test has begun with none.
+        deleted = await client.delete(keys, timeout_s=_CLEANUP_TIMEOUT_S)
     except KvClientError as error:
         write_line(f"FAIL: Cleanup failed during key deletion: ERROR({error.text})")
         return

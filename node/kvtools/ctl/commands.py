@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import click
 
+from kvtools.ctl.empty_values import refuse_empty_values
 from kvtools.ctl.options import global_options
 from kvtools.ctl.session import Session
 from kvtools.ctl.unused import warn_of_lone_password, warn_of_repeats
@@ -26,6 +27,7 @@ class KvctlCommand(click.Command):
         args = without_truth_values(self.params, args)
         try:
             warn_of_repeats(ctx, args)
+            refuse_empty_values(ctx, args)
             return super().parse_args(ctx, list(args))
         except click.NoSuchOption as error:
             if not error.option_name.startswith("--"):
@@ -115,6 +117,7 @@ class LazyGroup(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         args = without_truth_values(self.params, args)
         warn_of_repeats(ctx, args)
+        refuse_empty_values(ctx, args)
         return super().parse_args(ctx, args)
 
     def resolve_command(

@@ -9,6 +9,7 @@ import click
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl.commands import KvctlCommand
+from kvtools.ctl.empty_values import all_keys_option, chosen_key
 from kvtools.ctl.key_requests import SORT_TARGETS, delete_fields, put_fields, range_fields
 from kvtools.ctl.session import say, session
 from kvtools.ctl.values import LEASE_ID, REVISION, TIME, TTL
@@ -19,7 +20,7 @@ from kvtools.output.stdout import echo
 if TYPE_CHECKING:
     from kvclient._services.client import Client
 
-__all__ = ["compaction", "delete", "get", "put", "range_view"]
+__all__ = ["compaction", "delete", "delete_request", "get", "put", "range_view"]
 
 _WARNING_S: Final = 2
 
@@ -120,10 +121,11 @@ def put(**params: Any) -> None:
 
 
 @click.command("del", cls=KvctlCommand)
-@click.argument("key")
+@click.argument("key", required=False)
 @click.argument("range_end", required=False)
 @click.option("--prefix", is_flag=True, help="Select all keys that begin with KEY.")
 @click.option("--from-key", is_flag=True, help="Select KEY and all keys after it.")
+@all_keys_option("KEY")
 @click.option(
     "--range",
     "is_range",
@@ -135,16 +137,24 @@ def delete(**params: Any) -> None:
     """Delete KEY, or the keys from KEY up to but not including RANGE_END."""
     from kvclient import methods
 
-    request = rpc_pb2.DeleteRangeRequest(**delete_fields(params))
-    if params["range_end"] is not None and not params["is_range"]:
-        if not session().etcd_name:
-            raise click.UsageError(
-                f"this deletes all keys from {quoted(params['key'])} up to {quoted(params['range_end'])}."
-                " If you mean that, add --range. Otherwise delete one key at a time"
-            )
-        _warn_and_wait(params["key"], params["range_end"])
+    request = delete_request(params, is_etcdctl=bool(session().etcd_name))
     response = session().run(lambda client: client.call(methods.DELETE_RANGE, request))
     session().printer().delete(response)
+
+
+def delete_request(params: Mapping[str, Any], *, is_etcdctl: bool) -> rpc_pb2.DeleteRangeRequest:
+    """Return the request of ``del``.  Except as etcdctl, refuse what is more likely a slip than a wish."""
+    is_open, is_all = params["prefix"] or params["from_key"], params["is_all"]
+    key = chosen_key("KEY", params["key"], is_all=is_all, needs_all=is_open and not is_etcdctl)
+    fields = delete_fields({**params, "key": key, "prefix": params["prefix"] or (is_all and not is_open)})
+    if params["range_end"] is not None and not params["is_range"]:
+        if not is_etcdctl:
+            raise click.UsageError(
+                f"this deletes all keys from {quoted(key)} up to {quoted(params['range_end'])}."
+                " If you mean that, add --range. Otherwise delete one key at a time"
+            )
+        _warn_and_wait(key, params["range_end"])
+    return rpc_pb2.DeleteRangeRequest(**fields)
 
 
 @click.command("compaction", cls=KvctlCommand)

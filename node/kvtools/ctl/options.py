@@ -5,7 +5,7 @@ from typing import Any
 import click
 from kvclient._transport.endpoints import DEFAULT_ENDPOINT
 
-from kvtools.ctl.session import Session, warn
+from kvtools.ctl.session import Session
 from kvtools.ctl.values import DURATION
 from kvtools.output.formats import FORMATS
 
@@ -155,8 +155,5 @@ def global_options(*, has_environment: bool) -> list[click.Option]:
 
 def _remember(ctx: click.Context, param: click.Parameter, value: Any) -> None:
     session = ctx.ensure_object(Session)
-    if param.name == "endpoints" and value and not "".join(value).strip(", \t"):
-        # Probably a shell variable that isn't set.  The default might be another cluster.
-        warn("--endpoints is empty, so the default applies")
     if value not in (None, ()):
         setattr(session, param.name or "", value)

@@ -9,6 +9,7 @@ from kvclient.keys import KeyRange, as_bytes, everything, from_key, prefix, pref
 from kvnode.pb import auth_pb2, rpc_pb2
 
 from kvtools.ctl.commands import LazyGroup
+from kvtools.ctl.empty_values import all_keys_option, chosen_key
 from kvtools.ctl.session import session
 from kvtools.output.go_text import quoted
 from kvtools.output.printer import AnswerView
@@ -57,10 +58,11 @@ def list_roles() -> None:
 
 
 _range_options = [
-    click.argument("key"),
+    click.argument("key", required=False),
     click.argument("range_end", required=False),
     click.option("--prefix", is_flag=True, help="Select all keys that begin with KEY."),
     click.option("--from-key", is_flag=True, help="Select KEY and all keys after it."),
+    all_keys_option("KEY"),
 ]
 
 
@@ -82,6 +84,8 @@ def grant_permission(name: str, access: str, **params: Any) -> None:
     wanted = access.lower()
     if wanted not in ("read", "write", "readwrite"):
         raise click.UsageError(f"invalid permission type: {access}")
+    needs_all = params["range_end"] is None and not session().etcd_name
+    params["key"] = chosen_key("KEY", params["key"], is_all=params["is_all"], needs_all=needs_all)
     keys = _keys(params)
     response = session().run(lambda client: client.auth.grant_permission(name, cast(Access, wanted), keys))
     session().printer().answer(response, AnswerView(text=f"Role {name} updated"))
@@ -92,9 +96,9 @@ def grant_permission(name: str, access: str, **params: Any) -> None:
 @_takes_range
 def revoke_permission(name: str, **params: Any) -> None:
     """Revoke a permission.  KEY and RANGE_END must be the same as when it was granted."""
+    key = params["key"] = chosen_key("KEY", params["key"], is_all=params["is_all"], needs_all=False)
     keys = _keys(params)
     response = session().run(lambda client: client.auth.revoke_permission(name, keys))
-    key = params["key"]
     end = keys.range_end.decode("utf-8", "surrogateescape")
     if not keys.range_end:
         text = f"Permission of key {key} is revoked from role {name}"
@@ -145,6 +149,8 @@ def _ranges(
 
 
 def _keys(params: dict[str, Any]) -> KeyRange:
+    if params["is_all"]:
+        return everything()
     if params["prefix"] and params["from_key"]:
         raise click.UsageError("--from-key and --prefix flags are mutually exclusive")
     key, end = params["key"], params["range_end"]

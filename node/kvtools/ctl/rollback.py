@@ -19,6 +19,7 @@ from kvtools.ctl.archive_options import (
     with_point,
 )
 from kvtools.ctl.commands import KvctlCommand
+from kvtools.ctl.empty_values import all_keys_option, chosen_key
 from kvtools.ctl.rollback_job import Job
 from kvtools.ctl.rollback_report import confirm, fail_on_problems, tally
 from kvtools.ctl.session import CommandFailedError, session
@@ -35,7 +36,8 @@ _OTHER_HISTORY = click.option(
 
 
 @click.command("rollback", cls=KvctlCommand)
-@click.argument("prefix")
+@click.argument("prefix", required=False)
+@all_keys_option("PREFIX")
 @click.option(
     "--to", "time_ms", type=TIME, help="The time to go back to: 14:02, 10m or 2026-12-24T14:02:00Z."
 )
@@ -55,7 +57,8 @@ _OTHER_HISTORY = click.option(
 @_OTHER_HISTORY
 @SCRATCH
 def rollback(
-    prefix: str,
+    prefix: str | None,
+    is_all: bool,
     time_ms: int | None,
     revision: int | None,
     yes: bool,
@@ -76,6 +79,7 @@ def rollback(
     Keys get their old leases back, and are left out if that lease has ended.  Newer keys are removed even if
     they have a lease.
     """
+    prefix = chosen_key("PREFIX", prefix, is_all=is_all, needs_all=yes and not dry_run)
     if (time_ms is None) == (revision is None):
         raise click.UsageError("give either --to or --revision")
     if url is None and (generation or allow_other_history or any(store.values())):
@@ -108,7 +112,8 @@ def rollback(
 @click.command("undelete", cls=KvctlCommand)
 @with_archive
 @with_point
-@click.argument("prefix")
+@click.argument("prefix", required=False)
+@all_keys_option("PREFIX")
 @click.option("--apply", "applies", is_flag=True, help="Write the keys.  Without this, it is a dry run.")
 @click.option("--overwrite", is_flag=True, help="Also put back the old values of keys that exist.")
 @click.option("--values", "shows_values", is_flag=True, help="Print the old values too.")
@@ -117,7 +122,8 @@ def rollback(
 def undelete(
     archive: Archive,
     point: Point,
-    prefix: str,
+    prefix: str | None,
+    is_all: bool,
     applies: bool,
     overwrite: bool,
     shows_values: bool,
@@ -128,6 +134,7 @@ def undelete(
 
     The keys get new revisions.  Nothing is deleted, and keys whose lease has ended are left out.
     """
+    prefix = chosen_key("PREFIX", prefix, is_all=is_all, needs_all=applies and overwrite)
     mode = Mode.OVERWRITE if overwrite else Mode.UNDELETE
     with Job(prefix, mode, scratch_dir, shows_values=shows_values) as job:
         if applies:

@@ -116,12 +116,14 @@ class Session:
         Raises:
             click.UsageError: An endpoint or a TLS option is wrong.
         """
-        from kvclient._transport.environment import FollowedSecret
+        from kvclient._transport.environment import FollowedSecret, refuse_empty_variables
 
         from kvtools.ctl.member_pod import leaves_own_cluster
 
         given = self._given = self._given or self._access()
         try:
+            if not self.etcd_name:
+                refuse_empty_variables()
             access = given if leaves_own_cluster(given.endpoints) else given.with_secret()
             self.endpoints = tuple(access.endpoints)
             self.user = access.user
@@ -195,7 +197,9 @@ class Session:
         Raises:
             ValueError: Only one of certificate and key is given.
         """
-        files = replace(self._access(), ca_file=ca_file, cert_file=cert_file, key_file=key_file)
+        files = replace(
+            self._access(), ca_file=ca_file or None, cert_file=cert_file or None, key_file=key_file or None
+        )
         return replace(files, wants_tls=is_wanted).tls()
 
     def credentials(self) -> "Credentials | None":

@@ -68,9 +68,9 @@ def _read(*, is_prompting: bool) -> TransactionText:
     prompt("compares:")
     compares = [parse_compare(line) for line in _block()]
     prompt("success requests (get, put, del):")
-    success = [parse_operation(line) for line in _block()]
+    success = [parse_operation(line, is_etcdctl=bool(session().etcd_name)) for line in _block()]
     prompt("failure requests (get, put, del):")
-    failure = [parse_operation(line) for line in _block()]
+    failure = [parse_operation(line, is_etcdctl=bool(session().etcd_name)) for line in _block()]
     if rest := remaining_lines():
         raise ValueError(
             f"{rest[0]!r} comes after the end of the transaction, so nothing was run."

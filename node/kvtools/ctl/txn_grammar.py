@@ -15,7 +15,7 @@ from kvclient.txn import Sign, compare_create, compare_lease, compare_mod, compa
 from kvnode.pb import rpc_pb2
 
 from kvtools.ctl import kv
-from kvtools.ctl.key_requests import delete_fields, put_fields, range_fields
+from kvtools.ctl.key_requests import put_fields, range_fields
 from kvtools.ctl.unused import check_global_options
 from kvtools.ctl.values import BLANKS, split_words, unquote
 from kvtools.output.printer import RangeView
@@ -78,7 +78,7 @@ def parse_compare(line: str) -> rpc_pb2.Compare:
     raise ValueError(f"unknown target {match['target']!r} in {line!r}")
 
 
-def parse_operation(line: str) -> Operation:
+def parse_operation(line: str, *, is_etcdctl: bool = False) -> Operation:
     """Parse a get, put or del request.
 
     Raises:
@@ -105,9 +105,7 @@ def parse_operation(line: str) -> Operation:
                 op = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(**put_fields(params)))
                 return Operation(op, RangeView())
             case _:
-                op = rpc_pb2.RequestOp(
-                    request_delete_range=rpc_pb2.DeleteRangeRequest(**delete_fields(params))
-                )
+                op = rpc_pb2.RequestOp(request_delete_range=kv.delete_request(params, is_etcdctl=is_etcdctl))
                 return Operation(op, RangeView())
     except click.UsageError as error:
         raise ValueError(f"{error.format_message()} (in {line!r})") from None

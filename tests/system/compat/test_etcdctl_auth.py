@@ -100,7 +100,7 @@ def clear(side: Side) -> None:
             side.run(f"{kind} delete {name}")
     for lease in side.run("lease list")[1].splitlines()[1:]:
         side.run(f"lease revoke {lease}")
-    side.run("del '' --prefix")
+    side.run("del ! --from-key")
     side.prepare()
     for command in ON:
         side.run(str(command))
