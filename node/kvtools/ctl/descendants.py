@@ -25,7 +25,12 @@ class Descendants:
     def running(self) -> set[int]:
         parents = _parents()
         found = {pid for pid in parents if pid in self._found or self._has_variable(pid)}
-        while children := {pid for pid, parent in parents.items() if parent in found} - found:
+        while (
+            children := {
+                pid for pid, parent in parents.items() if parent in found and _share_session(pid, parent)
+            }
+            - found
+        ):
             found |= children
         self._found = found
         return found
@@ -39,10 +44,16 @@ class Descendants:
 
     def _has_variable(self, pid: int) -> bool:
         with suppress(OSError):
-            # A daemon runs in its own session, and is meant to outlive the command.
             is_ours = os.getsid(pid) == os.getsid(0)
             return is_ours and self._variable in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
         return False
+
+
+def _share_session(pid: int, other: int) -> bool:
+    """A daemon runs in its own session, and is meant to outlive the command."""
+    with suppress(OSError):
+        return os.getsid(pid) == os.getsid(other)
+    return True  # One of them has just ended.
 
 
 def _parents() -> dict[int, int]:

@@ -19,6 +19,7 @@ from kvnode.pb import rpc_pb2
 from kvtools.ctl.commands import KvctlCommand
 from kvtools.ctl.descendants import Descendants
 from kvtools.ctl.session import CommandFailedError, say, session, warn
+from kvtools.ctl.session import Session as Options
 from kvtools.ctl.user_commands import running
 from kvtools.output.printer import RangeView
 from kvtools.output.stdout import echo, flush
@@ -30,10 +31,10 @@ _POLL_S: Final = 0.1
 
 
 class _LockCommand(KvctlCommand):
-    """Warns if an option that was probably meant for COMMAND is parsed by kvctl.
+    """Refuses an option that was probably meant for COMMAND, but that kvctl would parse.
 
-    In ``kvctl lock NAME make --debug``, kvctl takes ``--debug`` for itself, as etcdctl does.  That surprises
-    people, but can't be changed, because scripts rely on it.
+    In ``etcdctl lock NAME make --debug``, etcdctl takes ``--debug`` for itself.  Scripts rely on that, so
+    under its name this only warns.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -43,12 +44,13 @@ class _LockCommand(KvctlCommand):
         if asks_help := [word for word in options if word in ctx.help_option_names]:
             # The help would end kvctl with status 0, without running COMMAND.
             raise click.UsageError(f"{asks_help[0]} would go to kvctl, not to the command; {advice}", ctx)
-        if options:
+        if options or "--" in words:
             # Name the option without its value, which may be a password.
-            name = options[0].partition("=")[0] if options[0].startswith("--") else options[0][:2]
+            first = [*options, "--"][0]
+            name = first.partition("=")[0] if first.startswith("--") else first[:2]
+            if not ctx.ensure_object(Options).etcd_name:
+                raise click.UsageError(f"{name} would go to kvctl, not to the command; {advice}", ctx)
             warn(f"{name} goes to kvctl, not to the command; {advice}")
-        elif "--" in words:
-            warn(f"-- goes to kvctl, not to the command; {advice}")
         return super().parse_args(ctx, args)
 
     def _after_program(self, args: list[str]) -> list[str]:
@@ -72,7 +74,7 @@ class _LockCommand(KvctlCommand):
 
 
 @click.command("lock", cls=_LockCommand)
-@click.argument("name")
+@click.argument("lock_name", metavar="NAME")
 @click.argument("program", nargs=-1, type=click.UNPROCESSED, metavar="[COMMAND [ARGUMENT]...]")
 @click.option(
     "--ttl",
@@ -82,7 +84,7 @@ class _LockCommand(KvctlCommand):
     show_default=True,
     help="Seconds that the lock survives if kvctl dies.",
 )
-def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
+def lock(lock_name: str, program: tuple[str, ...], ttl_s: int) -> None:
     """Acquire the lock NAME, and hold it while COMMAND runs or until you press Ctrl-C.
 
     COMMAND gets the lock's key and revision in the environment variables ETCD_LOCK_KEY and
@@ -96,7 +98,7 @@ def lock(name: str, program: tuple[str, ...], ttl_s: int) -> None:
     If the lock is lost, kvctl sends SIGTERM to all of them, waits for them, and exits with 1.
     If kvctl is killed, COMMAND gets SIGTERM, and on Linux so do the processes below it.
     """
-    session().run(lambda client: _hold(client, name, program, ttl_s))
+    session().run(lambda client: _hold(client, lock_name, program, ttl_s))
 
 
 async def _hold(client: Client, name: str, program: Sequence[str], ttl_s: int) -> None:
@@ -166,7 +168,7 @@ async def _outlast(descendants: Descendants, *reasons_to_end: asyncio.Event) -> 
     if left := descendants.running():
         ids = ", ".join(map(str, sorted(left)))
         hint = "" if any(reason.is_set() for reason in reasons_to_end) else " Ctrl-C sends them SIGTERM."
-        say(f"Waiting for the command's processes: {ids}.{hint}")
+        echo(f"Waiting for the command's processes: {ids}.{hint}", err=True)
     has_terminated = False
     while descendants.running():
         if not has_terminated and any(reason.is_set() for reason in reasons_to_end):
@@ -176,10 +178,10 @@ async def _outlast(descendants: Descendants, *reasons_to_end: asyncio.Event) -> 
 
 
 @click.command("elect", cls=KvctlCommand)
-@click.argument("name")
+@click.argument("lock_name", metavar="NAME")
 @click.argument("proposal", required=False)
 @click.option("-l", "--listen", is_flag=True, help="Only print the leaders.")
-def elect(name: str, proposal: str | None, listen: bool) -> None:
+def elect(lock_name: str, proposal: str | None, listen: bool) -> None:
     """Take part in the election NAME with the value PROPOSAL, and lead until you press Ctrl-C.
 
     With -l, print the proposal of each leader instead.
@@ -189,9 +191,9 @@ def elect(name: str, proposal: str | None, listen: bool) -> None:
     if proposal is not None and listen:
         raise click.UsageError("proposal given but -l is set")
     if proposal is None:
-        session().run(lambda client: _observe(client, name))
+        session().run(lambda client: _observe(client, lock_name))
     else:
-        session().run(lambda client: _campaign(client, name, proposal))
+        session().run(lambda client: _campaign(client, lock_name, proposal))
 
 
 async def _campaign(client: Client, name: str, proposal: str) -> None:

@@ -124,7 +124,7 @@ CASES: dict[str, list[Step]] = {
     ],
     "lock": [
         Followed(command="lock c/lock", ready_lines=2, watchers=0, then=["get c/ --prefix"], lines=2),
-        "lock c/lock sh -- -c 'echo $ETCD_LOCK_KEY at $ETCD_LOCK_REV'",
+        "lock c/lock -- sh -c 'echo $ETCD_LOCK_KEY at $ETCD_LOCK_REV'",
         "get c/ --prefix --count-only -w json",
     ],
     "elect": [
