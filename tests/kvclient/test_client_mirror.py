@@ -69,7 +69,9 @@ async def test_the_copies_can_have_another_prefix(
     async with Client(destination.endpoints) as target:
         async with running(Mirror(client, target, key_prefix=space, destination_prefix=f"copy of {space}")):
             await until_contents_are(target, f"copy of {space}", {f"copy of {space}a": "1"})
-        async with running(Mirror(client, target, key_prefix=space, destination_prefix="")):
+        async with running(
+            Mirror(client, target, key_prefix=space, destination_prefix="", extra_keys="keep")
+        ):
             await until_contents_are(target, "a", {"a": "1"})
 
 
@@ -113,3 +115,22 @@ async def test_many_large_values_are_copied(
         await client.put(f"{space}{number}", "x" * 300_000)
     async with Client(destination.endpoints) as target, running(Mirror(client, target, key_prefix=space)):
         await until_contents_are(target, space, {f"{space}{number}": "x" * 300_000 for number in range(12)})
+
+
+async def test_keys_that_only_the_copy_has_need_a_choice(
+    client: Client, destination: ClusterProcesses, kvctl, space: str
+) -> None:
+    await client.put(space + "kept", "new")
+    async with Client(destination.endpoints) as target:
+        before = {space + "deleted": "old", space + "kept": "old"}
+        await target.txn(success=[op_put(key, value) for key, value in before.items()])
+        done = await asyncio.to_thread(kvctl, "make-mirror", "--prefix", space, destination.endpoints[0])
+        assert (done.code, f"1, such as '{space}deleted'" in done.error_text) == (1, True)
+        assert await contents(target, space) == before
+        async with running(Mirror(client, target, key_prefix=space, extra_keys="keep")):
+            await until_contents_are(target, space, before | {space + "kept": "new"})
+        async with running(Mirror(client, target, key_prefix=space, extra_keys="delete")):
+            await until_contents_are(target, space, {space + "kept": "new"})
+        await client.put(space + "kept", "newer")
+        async with running(Mirror(client, target, key_prefix=space)):
+            await until_contents_are(target, space, {space + "kept": "newer"})

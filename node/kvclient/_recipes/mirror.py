@@ -1,15 +1,18 @@
 """Continuously copies one cluster's keys to another cluster."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from typing import Final, Literal, get_args
 
 from kvnode.pb import kv_pb2, rpc_pb2
 
+from kvclient._base.arguments import one_of
 from kvclient._services.client import BaseClient
-from kvclient.keys import as_bytes, everything, prefix
+from kvclient.keys import as_bytes, as_text, prefix
 from kvclient.txn import op_delete, op_put
 
-__all__ = ["Mirror"]
+__all__ = ["ExtraKeys", "Mirror"]
+
+ExtraKeys = Literal["refuse", "keep", "delete"]
 
 #: Size of the largest transaction, unless one value is larger.  Servers refuse more than 1.5 MiB by default.
 _MAX_BYTES: Final = 2**20
@@ -22,11 +25,13 @@ class Mirror:
 
     Args:
         source: the cluster to read from.
-        destination: the cluster to write to.  Its other keys are not changed.
+        destination: the cluster to write to.  Its keys outside the prefix are not changed.
         key_prefix: the prefix of the keys to copy; empty for all keys.
         destination_prefix: replaces ``key_prefix`` at the destination.
         start_revision: copy only changes from this revision on.  0 means all existing keys, then changes.
         max_operations: the maximum per transaction at the destination.
+        extra_keys: what to do at the start with keys that only the copy has, such as those that the source
+            has deleted since an earlier run.  With "refuse", `run` raises ValueError.
     """
 
     def __init__(
@@ -38,9 +43,11 @@ class Mirror:
         destination_prefix: str | bytes | None = None,
         start_revision: int = 0,
         max_operations: int = 128,
+        extra_keys: ExtraKeys = "refuse",
     ) -> None:
         if max_operations < 1:
             raise ValueError(f"max_operations must be 1 or more, got {max_operations}")
+        self._extra_keys = one_of("extra_keys", extra_keys, {name: name for name in get_args(ExtraKeys)})
         self._source = source
         self._destination = destination
         self._prefix = as_bytes(key_prefix)
@@ -49,7 +56,7 @@ class Mirror:
         )
         self._next_revision = start_revision
         self._max_operations = max_operations
-        self._keys = prefix(self._prefix) if self._prefix else everything()
+        self._keys = prefix(self._prefix)
         self.copied = 0
         """Keys written or deleted so far."""
 
@@ -72,10 +79,22 @@ class Mirror:
                 await self._copy_events(batch.events)
 
     async def _copy_existing_keys(self) -> None:
-        async for page in self._source.pages(self._keys):
-            if self._next_revision <= 0:
-                self._next_revision = page.header.revision + 1
+        revision = (await self._source.range(self._keys.key, count_only=True)).header.revision
+        if self._extra_keys != "keep" and (extra := await self._extra(revision)):
+            if self._extra_keys == "refuse":
+                text = f"keys that only the copy has: {len(extra)}, such as {as_text(min(extra))!r}"
+                raise ValueError(f"{text}. Choose to keep or to delete them")
+            await self._write(map(op_delete, sorted(extra)))
+        self._next_revision = revision + 1
+        async for page in self._source.pages(self._keys, revision=revision):
             await self._write(op_put(self._destination_key(kv.key), kv.value) for kv in page.kvs)
+
+    async def _extra(self, revision: int) -> set[bytes]:
+        pages = self._destination.pages(prefix(self._destination_prefix), keys_only=True)
+        if keys := {kv.key async for page in pages for kv in page.kvs}:
+            async for page in self._source.pages(self._keys, revision=revision, keys_only=True):
+                keys -= {self._destination_key(kv.key) for kv in page.kvs}
+        return keys
 
     async def _copy_events(self, events: Sequence[kv_pb2.Event]) -> None:
         """Copy each revision in one transaction, or in several if it is too large."""

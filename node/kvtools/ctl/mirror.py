@@ -1,15 +1,15 @@
 """make-mirror: copy keys to another cluster, and keep the copy up to date."""
 
 import asyncio
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import click
-from kvclient._recipes.mirror import Mirror
+from kvclient._recipes.mirror import ExtraKeys, Mirror
 from kvclient._services.client import Client
 from kvclient.tokens import Credentials
 
 from kvtools.ctl.commands import KvctlCommand
-from kvtools.ctl.session import ask_password, session
+from kvtools.ctl.session import CommandFailedError, ask_password, session
 from kvtools.ctl.unused import warn_of_lone_password
 from kvtools.output.stdout import flush, write_line
 
@@ -31,6 +31,11 @@ _REPORT_EVERY_S: Final = 30.0
     type=click.IntRange(min=1),
     default=128,
     help="Maximum number of operations in a transaction.",
+)
+@click.option(
+    "--extra-keys",
+    type=click.Choice(get_args(ExtraKeys)),
+    help="What to do at the start with keys that only the copy has.  [default: refuse; as etcdctl, keep]",
 )
 @click.option("--dest-cacert", help="CA certificates (PEM) to verify the destination with.")
 @click.option("--dest-cert", help="Client certificate (PEM) for the destination.")
@@ -65,10 +70,13 @@ def make_mirror(destination: str, **params: Any) -> None:
                 destination_prefix=replacement,
                 start_revision=params["rev"],
                 max_operations=params["max_txn_ops"],
+                extra_keys=params["extra_keys"] or ("keep" if session().etcd_name else "refuse"),
             )
             reporting = asyncio.create_task(_report(mirror))
             try:
                 await mirror.run()
+            except ValueError as error:
+                raise CommandFailedError(f"{error} with --extra-keys") from None
             finally:
                 reporting.cancel()
 
