@@ -29,8 +29,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 
     add_commands(commands.add_parser("agent", help="take snapshots, keep backups, or restore"))
     args = parser.parse_args(argv)
-    # Make files private: snapshots and the data directories made from them contain all stored data.
-    os.umask(0o077)
+    # Snapshots and the data directories made from them contain all stored data.  A store's files are private
+    # by their own modes, except in a folder that is shared with its group.
+    writes_to_store = args.command == "agent" and args.agent_command in ("snapshot", "archive")
+    os.umask(0o027 if writes_to_store else 0o077)
     try:
         code: int = args.run(args)
     except ModuleNotFoundError as error:

@@ -1,6 +1,10 @@
 """A folder that other users can read, or write to."""
 
 import os
+import subprocess
+import sys
+from contextlib import nullcontext
+from tempfile import TemporaryDirectory
 
 import pytest
 from kvtools.stores import StoreError, StoreOptions, open_store
@@ -77,3 +81,37 @@ def test_a_listing_passes_over_loops_and_what_is_no_file(tmp_path):
 def test_a_bucket_without_its_scheme_is_refused(options):
     with pytest.raises(StoreError, match="begins with s3://"):
         open_store("bucket/x", options)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_what_root_writes_belongs_to_the_owner_of_the_archive(tmp_path):
+    os.chown(tmp_path, 1234, 5678)
+    open_store(str(tmp_path)).put("a/b/file", b"")
+    assert {(path.stat().st_uid, path.stat().st_gid) for path in tmp_path.rglob("*")} == {(1234, 5678)}
+    open_store(str(tmp_path / "own")).put("a/file", b"")
+    assert (tmp_path / "own/a/file").stat().st_uid == 0
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+@pytest.mark.parametrize(("mode", "is_refused"), [(0o770, True), (0o2770, False)])
+def test_another_user_writes_only_into_a_shared_folder(mode, is_refused):
+    with TemporaryDirectory() as folder:  # Only root may enter pytest's folders.
+        os.chown(folder, 1234, os.getegid())
+        os.chmod(folder, mode)
+        store = open_store(folder)
+        os.seteuid(4321)
+        try:
+            with pytest.raises(StoreError, match="belongs to another user") if is_refused else nullcontext():
+                store.put("file", b"")
+        finally:
+            os.seteuid(0)
+        assert os.listdir(folder) == ([] if is_refused else ["file"])
+
+
+@pytest.mark.costly
+@pytest.mark.parametrize(("root_mode", "modes"), [(0o755, [0o700, 0o600]), (0o2770, [0o750, 0o640])])
+def test_a_pod_shares_its_snapshot_only_in_a_shared_folder(single, tmp_path, root_mode, modes):
+    tmp_path.chmod(root_mode)
+    options = f"--endpoint={single.endpoints[0]}", f"--target=file://{tmp_path}/shop/daily.db"
+    subprocess.run([sys.executable, "-m", "kvoperator", "agent", "snapshot", *options], check=True)
+    assert [(tmp_path / name).stat().st_mode & 0o777 for name in ("shop", "shop/daily.db")] == modes
