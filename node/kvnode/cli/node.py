@@ -91,7 +91,8 @@ async def run_node(
     threads = ThreadPoolExecutor(min(cpu_limit() + WAITING_THREADS, MAX_THREADS), "kvnode")
     asyncio.get_running_loop().set_default_executor(threads)
     memory = MemoryBudget(config.memory_limit_bytes)
-    access = AccessRules(config.host_whitelist, config.cors)
+    advertised = frozenset(url.partition("://")[2] for url in config.advertise_client_urls)
+    access = AccessRules(config.host_whitelist, config.cors, advertised)
     audit = _audit_log(config)
     http = HttpServer(
         config.client_tls, reuse_port=config.socket_reuse_port, access=access, opened=opened, budget=memory

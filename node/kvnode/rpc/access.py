@@ -17,6 +17,8 @@ class AccessRules(NamedTuple):
 
     host_whitelist: frozenset[str] = frozenset()
     cors: frozenset[str] = frozenset()
+    #: ``HOST:PORT`` of each URL in ``--advertise-client-urls``.
+    advertised: frozenset[str] = frozenset()
 
     def host_refusal(self, host_header: str) -> str:
         """Return why a request without TLS is refused, or an empty string.
@@ -32,16 +34,24 @@ class AccessRules(NamedTuple):
             "Add it to --host-whitelist, or use TLS, which allows every host name.\n"
         )
 
-    def allows_origin(self, origin: str, host_header: str) -> bool:
+    def allows_origin(self, origin: str, host_header: str, *, is_tls: bool) -> bool:
         """Whether to serve a request with this ``Origin``, which browsers add to POSTs and WebSockets.
 
         Some WebSocket libraries name the server itself.  No page can have that origin, unless it is a host
-        name, which a page's owner can point at this server.
+        name, which a page's owner can point at this server.  That fails with TLS, and for the member's own
+        names.
         """
         if ANY in self.cors or origin in self.cors:
             return True
         host = _host_of(host_header)
-        return origin.partition("://")[2] == host_header and (host == "localhost" or bool(address_of(host)))
+        if is_tls and origin == f"https://{host_header}":
+            return True
+        is_own = (
+            host == "localhost"
+            or host_header in self.advertised
+            or (host != ANY and host in self.host_whitelist)
+        )
+        return origin.partition("://")[2] == host_header and (is_own or bool(address_of(host)))
 
     def cors_headers(self, origin: str | None) -> Sequence[tuple[str, str]]:
         """Return the headers that let a web page of ``origin`` read the answer."""

@@ -646,6 +646,23 @@ async def test_with_cors_only_pages_of_these_origins_may_read_answers() -> None:
             assert "access-control-allow-origin" not in other.headers
 
 
+@pytest.mark.parametrize(
+    ("host", "origin", "is_tls", "is_allowed"),
+    [
+        ("any:2379", "https://any:2379", True, True),
+        ("any:2379", "http://any:2379", True, False),
+        ("any:2379", "https://any:2379", False, False),
+        ("any:2379", "https://other:2379", True, False),
+        ("listed:2379", "http://listed:2379", False, True),
+        ("listed:2379", "http://listed:8080", False, False),
+        ("advertised:2379", "http://advertised:2379", False, True),
+    ],
+)
+def test_the_members_own_origin_is_allowed_if_no_page_can_have_it(host, origin, is_tls, is_allowed) -> None:
+    rules = AccessRules(frozenset({"*", "listed"}), advertised=frozenset({"advertised:2379"}))
+    assert rules.allows_origin(origin, host, is_tls=is_tls) is is_allowed
+
+
 async def test_with_a_host_whitelist_other_host_names_are_refused() -> None:
     async with open_site(access=AccessRules(host_whitelist=frozenset({"good", "::1"}))) as site:
         for host, status in (("good", 200), ("good:99", 200), ("[::1]:99", 200), ("bad", 421), ("", 421)):
