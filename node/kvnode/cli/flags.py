@@ -92,9 +92,11 @@ def read_command_line(arguments: Sequence[str], environment: Mapping[str, str]) 
     if path:
         overridden = sorted(overridden + [sources[name] for name in sources if name != "config-file"])
         try:
-            given, unknown_keys = read_config_file(path)
+            in_file, unknown_keys = read_config_file(path)
         except ConfigFileError as error:
             raise FlagError(str(error)) from error
+        _check_overridden_protection(given, sources, in_file, path)
+        given = in_file
         sources = {name: f"{name} in {path}" for name in given}
     values = {name: flag.default for name, flag in FLAGS.items()} | given
     corrected = []
@@ -106,6 +108,20 @@ def read_command_line(arguments: Sequence[str], environment: Mapping[str, str]) 
     return CommandLine(
         values, sources, ignored, unknown_variables, False, False, path, unknown_keys, overridden, corrected
     )
+
+
+def _check_overridden_protection(
+    given: Mapping[str, str], sources: Mapping[str, str], in_file: Mapping[str, str], path: str
+) -> None:
+    """Raise FlagError if a flag asks for certificates, and the file that replaces it doesn't."""
+    for side in "", "peer-":
+        for name in f"{side}client-cert-auth", f"{side}trusted-ca-file":
+            is_asked = given.get(name, "").lower() not in ("", "false", "f", "0")
+            if is_asked and not in_file.get(f"{side}trusted-ca-file"):
+                raise FlagError(
+                    f"{sources[name]} would be ignored, because only {path} counts, so no certificate"
+                    " would be checked; move the setting into that file"
+                )
 
 
 def _is_ignored(flag: Flag, text: str) -> bool:

@@ -17,7 +17,7 @@ heartbeat-interval: 200
 election-timeout: 2000
 quota-backend-bytes: 0
 listen-peer-urls: http://127.0.0.1:2380
-listen-client-urls: http://127.0.0.1:2379,http://127.0.0.1:4001
+listen-client-urls: http://127.0.0.1:2379,https://127.0.0.1:4001
 max-snapshots: 5
 max-wals: 5
 cors:
@@ -241,3 +241,14 @@ def test_common_names_of_clients_can_be_limited(tmp_path: Path) -> None:
     tls = assemble(read(tmp_path, text)).client_tls
     assert tls is not None
     assert tls.allowed_common_names == ("a", "b")
+
+
+@pytest.mark.parametrize(("side", "section"), [("", "client"), ("peer-", "peer")])
+def test_a_file_does_not_silently_replace_a_request_for_certificates(tmp_path: Path, side, section) -> None:
+    (file := tmp_path / "member.yaml").write_text("name: a")
+    for flag in f"--{side}client-cert-auth", f"--{side}trusted-ca-file=/ca":
+        with pytest.raises(FlagError, match=f"{flag.partition('=')[0]} would be ignored"):
+            read_command_line([f"--config-file={file}", flag], {})
+    assert read_command_line([f"--config-file={file}", f"--{side}client-cert-auth=false"], {}).overridden
+    file.write_text(f"{section}-transport-security: {{trusted-ca-file: /ca}}")
+    assert read_command_line([f"--config-file={file}", f"--{side}client-cert-auth"], {}).overridden

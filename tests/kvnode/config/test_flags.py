@@ -400,6 +400,8 @@ start
     --peer-client-cert-auth needs --peer-cert-file and --peer-key-file
 --cert-file=/a --key-file=/b --client-cert-auth
     --client-cert-auth needs --trusted-ca-file
+--cert-file=/a --key-file=/b --client-cert-auth --trusted-ca-file=/c
+    --client-cert-auth and --trusted-ca-file need an https URL in --listen-client-urls
 --auto-compaction-mode=never
     invalid value 'never' for --auto-compaction-mode: must be one of periodic, revision
 --snapshot-count=many
