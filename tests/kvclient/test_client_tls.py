@@ -205,8 +205,8 @@ async def test_an_unusable_file_is_named(
 async def test_a_wildcard_before_one_label_is_accepted_from_a_trusted_authority(
     authority: TestAuthority, is_trusted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    connect = asyncio.open_connection
-    monkeypatch.setattr(asyncio, "open_connection", lambda _, port, ssl: connect("127.0.0.1", port, ssl=ssl))
+    look_up = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda _, *rest, **more: look_up("127.0.0.1", *rest, **more))
     monkeypatch.setattr("kvclient.tls._WILDCARD_PROBE_S", 60.0)
     issuer, tls = authority if is_trusted else TestAuthority(tmp_path), TlsConfig(ca_file=authority.ca_file)
     async with serving(issuer.issue("wildcard", hosts=["*.etcd"])) as endpoint:

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 from kvclient import ClientClosedError, ConnectionFailedError, KvClientError, TlsConfig
-from kvclient._transport.addresses import Addresses
+from kvclient._base.addresses import Addresses, open_connection
 from kvclient._transport.options import ConnectionOptions, grpc_options
 from kvclient.aio import Client
 from kvnode.status import StatusCode
@@ -175,3 +175,9 @@ async def test_only_an_answer_replaces_the_last_address(names, answer, target):
 )
 def test_only_the_defaults_shorten_the_wait_for_tcp(options, limit_s):
     assert dict(grpc_options(ConnectionOptions(**options)))["grpc.keepalive_timeout_ms"] == 1000 * limit_s
+
+
+def test_an_event_loop_ends_without_waiting_for_a_silent_name_server(names) -> None:
+    names.is_up.clear()
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner, pytest.raises(TimeoutError):
+        runner.run(asyncio.wait_for(open_connection("member.test:2379"), 0.05))

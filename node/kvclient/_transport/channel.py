@@ -13,9 +13,9 @@ import grpc
 from grpc import aio
 from kvnode.pb import rpc_pb2
 
+from kvclient._base.addresses import Addresses, open_connection
 from kvclient._base.real_time import may_be_faked
 from kvclient._base.tasks import first_of, in_background, result_of
-from kvclient._transport.addresses import Addresses
 from kvclient._transport.endpoints import Endpoint
 from kvclient._transport.forking import FORKS, check_real_threads, prepare_for_uwsgi
 from kvclient._transport.forking.gate import DropStream, Gate
@@ -437,10 +437,9 @@ class Connection:
         """Return whether the endpoint accepts TCP connections, which it does before it answers any."""
         if (tunnel := self._options.tunnel) and tunnel.local_address(self.endpoint.target):
             return False  # its own name may lead nowhere
-        host, _, port = self.endpoint.target.rpartition(":")
         try:
             async with asyncio.timeout(_PROBE_S):
-                _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+                writer = await open_connection(self.endpoint.target)
         except (OSError, ValueError):  # ValueError: a Unix socket has no port
             return False
         writer.close()

@@ -5,7 +5,8 @@ its own reader for the simplest command lines, and its own transport.  The reque
 of get, put and del come from the same code as usual.
 
 Each function returns the exit status.  It returns None if the full command must run, but only if it has
-printed nothing, and no write of it can have been applied.
+printed nothing and used up no input.  Once a write is sent, only the server's own word that it has refused
+the write leaves it to the full command, which then finds another member or explains the refusal.
 
 The numbers that are passed to a `PlainMessage` are field numbers in etcd's messages.
 """
@@ -71,6 +72,8 @@ def on_keys(arguments: list[str]) -> int | None:
         if words.pop(0) != command:
             return None
         params: dict[str, Any] = dict(zip(names, words, strict=True))
+        if not params["key"]:
+            return None
         params |= {flag.replace("-", "_"): options.get(flag) == "true" for flag in flags}
         endpoint = endpoints_of(options)[0]
         dial_timeout_s = min(seconds(options, "dial-timeout", _DIAL_TIMEOUT_S), _QUICK_S)
@@ -121,7 +124,7 @@ def _write(
     except UnsentError:
         return None
     except _FAILURES as failure:
-        _raise_if_maybe_applied(failure, endpoint)
+        _raise_unless_refused(failure, endpoint)
         return None
     printer = SimpleKeys()
     (printer.put if method == "KV/Put" else printer.delete)(response)
@@ -129,8 +132,9 @@ def _write(
     return 0
 
 
-def _raise_if_maybe_applied(failure: Exception, endpoint: str) -> None:
+def _raise_unless_refused(failure: Exception, endpoint: str) -> None:
     from kvclient._transport.connection import error_of_call
+    from kvclient.errors import was_refused
     from kvnode.status import StatusCode
 
     if isinstance(failure, StatusError):
@@ -139,7 +143,8 @@ def _raise_if_maybe_applied(failure: Exception, endpoint: str) -> None:
         code, text = StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded"
     else:
         code, text = StatusCode.UNAVAILABLE, str(failure)
-    if (error := error_of_call(code, text, endpoint, is_write=True)).is_maybe_applied:
+    error = error_of_call(code, text, endpoint, is_write=True)
+    if error.is_maybe_applied or not (text.startswith("etcdserver: ") or was_refused(text)):
         raise error
 
 

@@ -16,6 +16,10 @@ _END_HEADERS = 4
 _REFUSED_STREAM = 7
 _MAX_FRAME_BYTES = 1 << 14
 
+#: gRPC's codes for a proxy's HTTP status.  All others are 2, UNKNOWN.
+_CODE_OF_STATUS = {400: 13, 401: 16, 403: 7, 404: 12, 429: 14, 502: 14, 503: 14, 504: 14}
+_LAST_CODE = 16
+
 #: The numbers of the fields of etcd's messages that the plain commands use.
 _NUMBERS = {
     "KV/Range": {"key": 1, "range_end": 2, "limit": 3},
@@ -130,10 +134,17 @@ class PlainGrpc:
 
         decoder = hpack.Decoder()  # A block may refer to all earlier ones.
         try:
-            trailers = [dict(decoder.decode(block, raw=True)) for block in self._header_blocks][-1]
-            return StatusError(int(trailers[b"grpc-status"]), unquote(trailers.get(b"grpc-message", b"")))
-        except (hpack.HPACKError, LookupError):
-            return ValueError("the answer is not gRPC")
+            blocks = [dict(decoder.decode(block, raw=True)) for block in self._header_blocks]
+            if (status := int(blocks[0][b":status"])) != 200 and b"grpc-status" not in blocks[0]:
+                return StatusError(
+                    _CODE_OF_STATUS.get(status, 2), f"Received http2 header with status: {status}"
+                )
+            # With the code 0 the call has succeeded, but its message can't be read.
+            if 0 < (code := int(blocks[-1][b"grpc-status"])) <= _LAST_CODE:
+                return StatusError(code, unquote(blocks[-1].get(b"grpc-message", b"")))
+        except (hpack.HPACKError, LookupError, ValueError):
+            pass
+        return ValueError("the answer is not gRPC")
 
     def _next_frame(self, deadline_s: float) -> tuple[int, int, bytes]:
         head = self._read(9, deadline_s)

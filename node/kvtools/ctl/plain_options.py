@@ -1,9 +1,14 @@
 """Reads the simplest command lines without click, and connects as their options say; see `plain`."""
 
 import _socket  # `socket` wraps it, and would take a quarter of a short command's time.
+import _thread
 import os
 
 from kvtools.ctl.plain_grpc import PlainGrpc
+
+TYPE_CHECKING = False  # see `key_requests`
+if TYPE_CHECKING:
+    from typing import Any
 
 __all__ = ["CONNECTION_OPTIONS", "Options", "connect", "endpoints_of", "parsed", "seconds"]
 
@@ -47,6 +52,10 @@ def parsed(
         or inherited.keys() - {*value_options, *_GLOBAL_FLAGS}  # A command's own flags have no variables.
         or any(options.get(name, "true") not in ("true", "false") for name in flags)
         or options.get("write-out", "simple") not in ("simple", "json")
+        or "" in given.values()
+        or any(name.startswith("KVCTL_") and not value for name, value in os.environ.items())
+        # A pipe can be read only once, so it must be left to the full command.
+        or not all(os.path.isfile(options[name]) for name in options.keys() & _TLS_FILES)
         or os.environ.get("KVCLUSTER_CREDENTIALS")
         or os.path.isdir("/etc/kvcluster/client")
     ):
@@ -55,7 +64,7 @@ def parsed(
 
 
 def endpoints_of(options: Options) -> list[str]:
-    """Raise ValueError if an endpoint is unusual, or gets no TLS although there are files for it."""
+    """Raise if an endpoint is unusual, or gets no TLS although there are files for it."""
     endpoints = options.get("endpoints", "127.0.0.1:2379").split(",")
     if "http" in {_parts(endpoint)[0] for endpoint in endpoints} and options.keys() & _TLS_FILES:
         raise ValueError("files for TLS are unused")
@@ -94,6 +103,8 @@ def _parts(endpoint: str) -> tuple[str, str, str, int]:
     letters = host.translate(dict.fromkeys(b":" if is_bracketed else b"._-"))
     if not (scheme in ("", "http", "https") and authority.isascii() and letters.isalnum() and port.isdigit()):
         raise ValueError("an unusual endpoint")
+    if host.rpartition(".")[2][:1].isdigit() and not is_bracketed:
+        _socket.inet_pton(_socket.AF_INET, host)  # Unlike grpc, the system would take 127.1 too.
     if not 0 < int(port) <= 0xFFFF:
         raise ValueError("no port")
     return scheme, authority, host, int(port)
@@ -102,10 +113,7 @@ def _parts(endpoint: str) -> tuple[str, str, str, int]:
 def _dialed(host: str, port: int, timeout_s: float) -> _socket.socket:
     """Like `socket.create_connection`."""
     failure = OSError("no address")
-    # For a name that isn't bytes, Python would first import the codec for IDNA.
-    for family, kind, protocol, _, address in _socket.getaddrinfo(
-        host.encode(), port, 0, _socket.SOCK_STREAM
-    ):
+    for family, kind, protocol, _, address in _resolved(host, port, timeout_s):
         connection = None
         try:
             connection = _socket.socket(family, kind, protocol)
@@ -117,6 +125,29 @@ def _dialed(host: str, port: int, timeout_s: float) -> _socket.socket:
             if connection is not None:
                 connection.close()
     raise failure
+
+
+def _resolved(host: str, port: int, timeout_s: float) -> "list[Any]":
+    """Like `socket.getaddrinfo`, which has no time limit."""
+    found: list[Any] = []
+    done = _thread.allocate_lock()
+
+    def look_up() -> None:
+        try:
+            # For a name that isn't bytes, Python would first import the codec for IDNA.
+            found.extend(_socket.getaddrinfo(host.encode(), port, 0, _socket.SOCK_STREAM))
+        except OSError:
+            pass  # The full command says why.
+        done.release()
+
+    done.acquire()
+    if ":" in host or host.replace(".", "").isdigit():
+        look_up()
+    else:
+        _thread.start_new_thread(look_up, ())
+    if not done.acquire(timeout=timeout_s):
+        raise TimeoutError
+    return found
 
 
 def _secured(plain: _socket.socket, host: str, options: Options) -> _socket.socket:

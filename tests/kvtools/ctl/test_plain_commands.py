@@ -1,18 +1,24 @@
 """The quick way of get, put and del does what the full commands do, and never sends a write twice."""
 
+import os
+import random
 import socket
+import socketserver
 import subprocess
 import sys
 import threading
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import hpack
 import pytest
 from kvclient.sync import Client
+from kvclient.txn import op_put
 from kvtest.commands import call_kvctl
+from kvtest.effort import effort
 from kvtest.processes import ClusterProcesses
 from kvtest.waiting import DEADLINE_S
-from kvtools.ctl import plain
+from kvtools.ctl import plain, plain_options
 from kvtools.ctl.plain_grpc import _frame
 from kvtools.ctl.session import Session
 
@@ -183,3 +189,146 @@ def test_a_closed_stream_counts_as_the_null_device(single, space, closed, more):
     done = subprocess.run(["sh", "-c", f'"$@" {closed}', "sh", *command, *patient], capture_output=True)
     assert (done.returncode, done.stderr) == (0, b"")
     assert call_kvctl(single.endpoints, *PATIENT, "get", space).stdout == f"{space}\nb\n".encode()
+
+
+def test_a_silent_name_server_leaves_the_command_to_the_full_one(quick, monkeypatch):
+    has_ended = threading.Event()
+    monkeypatch.setattr(plain_options._socket, "getaddrinfo", lambda *_: has_ended.wait() and [])
+    try:
+        assert (
+            quick("put", "a", "b", endpoint="member.test:2379", timeouts=["--dial-timeout=50ms"])[0] is None
+        )
+    finally:
+        has_ended.set()
+
+
+def test_a_piped_certificate_is_left_unread(quick):
+    reading, writing = os.pipe()
+    os.write(writing, b"certificate")
+    os.close(writing)
+    with socket.create_server(("127.0.0.1", 0)) as silent, open(reading, "rb") as pipe:
+        endpoint = f"127.0.0.1:{silent.getsockname()[1]}"
+        assert quick("get", "a", f"--cacert=/dev/fd/{reading}", endpoint=endpoint)[0] is None
+        assert pipe.read() == b"certificate"
+
+
+def headers(fields, flags=4):
+    return hpack.Encoder().encode(fields), 1, flags
+
+
+OK = {":status": "200", "content-type": "application/grpc"}
+#: What a proxy may answer to a write, as bodies, types and flags of frames.
+ANSWERS = {
+    **{str(code): [headers({":status": str(code)}, 5)] for code in (400, 404, 418, 429, 502, 503)},
+    "page": [headers({":status": "403", "content-type": "text/html"}), (b"<html>", 0, 1)],
+    "padded": [headers(OK), (b"\3" + bytes(5) + bytes(3), 0, 8), headers({"grpc-status": "0"}, 5)],
+    "full": [headers(OK | {"grpc-status": "8", "grpc-message": "too much"}, 5)],
+    "late": [headers(OK | {"grpc-status": "14", "grpc-message": "etcdserver: request timed out"}, 5)],
+}
+
+
+@contextmanager
+def proxy(frames):
+    """Answers each put with these frames.  Yields its endpoint, and the list of the puts."""
+
+    class Handler(socketserver.StreamRequestHandler):
+        def handle(self):
+            with suppress(OSError):
+                self.wfile.write(_frame(4, 0, 0))
+                self.rfile.read(24)
+                while len(head := self.rfile.read(9)) == 9:
+                    body, stream = self.rfile.read(int.from_bytes(head[:3])), int.from_bytes(head[5:])
+                    if head[3] in (4, 6) and not head[4]:  # SETTINGS and PING need an acknowledgement.
+                        self.wfile.write(_frame(head[3], 1, 0, body * (head[3] == 6)))
+                    elif head[3] == 0 and body:
+                        puts.extend([body] * (b"value" in body))
+                        self.wfile.write(
+                            b"".join(_frame(kind, flags, stream, part) for part, kind, flags in frames)
+                        )
+
+    puts = []
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        server.daemon_threads = True
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield f"127.0.0.1:{server.server_address[1]}", puts
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.parametrize("name", ANSWERS)
+def test_both_ways_send_a_write_once_and_report_a_proxys_answer_alike(quick, name):
+    with proxy(ANSWERS[name]) as (endpoint, puts):
+        code, printed, error = quick("put", "key", "value", endpoint=endpoint)
+        assert len(puts) == 1
+        full = call_kvctl([endpoint], *PATIENT, "put", "key", "value")
+        assert len(puts) == 2
+    assert (code, printed, error.endswith(UNKNOWN)) == (full.code, full.stdout, full.stderr.endswith(UNKNOWN))
+    if name.isdigit():  # The words around the status differ between versions of grpc.
+        assert name.encode() in error
+        assert name.encode() in full.stderr
+    elif name in ("full", "late"):
+        assert error == full.stderr
+
+
+def test_both_ways_do_the_same_with_generated_command_lines(
+    quick, single, kv, space, seed_offset, monkeypatch
+):
+    rng, answered, count = random.Random(seed_offset), 0, effort(600)
+    endpoint = single.endpoints[0]
+    endpoints = (
+        *[endpoint] * 12,
+        f"{endpoint}/",
+        endpoint.replace("127.0.0.1", "localhost"),
+        "",
+        f"{endpoint},",
+    )
+    extras = (
+        *("--prefix", "--prefix", "--prefix=false", "--prefix=maybe", "--print-value-only", "--prefix="),
+        *(
+            "--cacert=",
+            "--key=",
+            "--user=",
+            "-w=simple",
+            "--hex",
+            "--",
+            "more",
+            "--insecure-skip-tls-verify=false",
+        ),
+    )
+    variables = [("KVCTL_HEX", "true"), ("KVCTL_CACERT", ""), ("ETCDCTL_CERT", ""), ("ETCDCTL_API", "3")]
+
+    def stored():
+        return [(record.key, record.value, record.version) for record in kv.get_prefix(space)]
+
+    def reset():
+        kv.delete_prefix(space)
+        kv.txn(success=[op_put(space + "a", "1"), op_put(space + "a/ü", b"\xff\n")])
+
+    for _ in range(count):
+        command = rng.choice(["get", "put", "del"])
+        line = [command, space + rng.choice(["", "a", "a/", "a/ü", "\udcff", "a b"])]
+        line += [rng.choice(["", "get", "-", "x=y", "ü\udcfe"])] * (command == "put")
+        for extra in rng.sample(extras, rng.choice([0, 0, 1, 2])):
+            line.insert(rng.randint(0, len(line)), extra)
+        chosen = rng.choice(endpoints)
+        with monkeypatch.context() as patch:
+            for name, value in rng.sample(variables, rng.random() < 0.2):
+                patch.setenv(name, value)
+            reset()
+            before = stored()
+            result, after = quick(*line, endpoint=chosen), stored()
+            if result[0] is None:
+                assert (result, after) == ((None, b"", b""), before), (seed_offset, line)
+                continue
+            reset()
+            full = call_kvctl([chosen], *PATIENT, *line)
+            assert (result, after) == ((full.code, full.stdout, full.stderr), stored()), (seed_offset, line)
+            answered += 1
+    assert answered > count / 4
+
+
+@pytest.mark.parametrize("line", [["del", "", "--prefix"], ["get", "a", "--endpoints=127.1:1"]])
+def test_what_the_full_command_refuses_is_not_even_dialled(line, monkeypatch):
+    monkeypatch.setattr(plain, "connect", lambda *_: pytest.fail("it has connected"))
+    assert plain.on_keys(line) is None

@@ -8,6 +8,7 @@ a cluster that the client has left.
 import asyncio
 import ipaddress
 import socket
+import ssl
 import sys
 import threading
 from contextlib import suppress
@@ -15,7 +16,7 @@ from typing import Final
 
 from kvclient._base.real_time import monotonic
 
-__all__ = ["Addresses"]
+__all__ = ["Addresses", "open_connection"]
 
 #: How long to wait for a name server before its last answer is used.
 _PATIENCE_S: Final = 0.5
@@ -63,6 +64,20 @@ class Addresses:
                 self._last = []  # The name is gone, and its address may belong to another server.
         else:
             self._last = [str(address[0]) for *_, address in found]
+
+
+async def open_connection(target: str, context: ssl.SSLContext | None = None) -> asyncio.StreamWriter:
+    """Like asyncio's, but nothing waits for a cancelled look-up.  Raises OSError or ValueError."""
+    names = Addresses(target)
+    names.refresh()
+    while names._look_up and names._look_up.is_alive():
+        await asyncio.sleep(_POLL_S)
+    host, port = names._host.strip("[]"), int(names._port)
+    for address in names._last if names._look_up else [host]:
+        with suppress(OSError):
+            name = host if context else None
+            return (await asyncio.open_connection(address, port, ssl=context, server_hostname=name))[1]
+    raise OSError(f"can't connect to {target}")
 
 
 def _is_name(host: str) -> bool:
