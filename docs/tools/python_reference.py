@@ -75,10 +75,19 @@ def _members(kind: type) -> Iterator[tuple[str, str]]:
         if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef):
             if not each.name.startswith("_") or each.name in ("__init__", "__call__"):
                 yield each.name, _stub(each, lines)
+        elif isinstance(each, ast.Assign) and ast.unparse(each.value).startswith("blocking("):
+            name = each.targets[0].id
+            yield name, _method_stub(inspect.unwrap(getattr(kind, name)))
         elif isinstance(each, ast.AnnAssign) and hasattr(kind, "__dataclass_fields__"):
             first = each.lineno - 1 - ("#:" in lines[each.lineno - 2])
             last = following if isinstance(following, ast.Expr) else each
             yield each.target.id, textwrap.dedent("\n".join(lines[first : last.end_lineno]))
+
+
+def _method_stub(method: Any) -> str:
+    """The synchronous form of an asynchronous method."""
+    source = textwrap.dedent(inspect.getsource(method)).removeprefix("async ")
+    return _stub(ast.parse(source).body[0], source.splitlines())
 
 
 def _parsed(thing: Any) -> tuple[Any, list[str]]:

@@ -31,4 +31,8 @@ def _directive(path: str, thing: Any) -> Iterator[str]:
         is_attribute = not path.endswith(f".{thing.__name__}")  # such as Client.quotas
         yield f"\n### {path}\n\n::: {f'{thing.__module__}.{thing.__name__}' if is_attribute else path}"
     if inspect.isclass(thing):
-        yield f"    options: {{heading_level: 4, members: {list(stubs_of(thing))}}}"
+        stubs = stubs_of(thing)
+        # mkdocstrings reads the source, where a method that `blocking` has made is only an assignment.
+        derived = [name for name in stubs if f"{name} = blocking(" in inspect.getsource(thing)]
+        yield f"    options: {{heading_level: 4, members: {[name for name in stubs if name not in derived]}}}"
+        yield from (f"\n#### {name}\n\n```py\n{stubs[name]}\n```" for name in derived)

@@ -1,6 +1,7 @@
 """Continuously copies one cluster's keys to another cluster."""
 
 from collections.abc import Callable, Iterable, Sequence
+from itertools import groupby
 from typing import Final, Literal, get_args
 
 from kvnode.pb import kv_pb2, rpc_pb2
@@ -98,18 +99,12 @@ class Mirror:
 
     async def _copy_events(self, events: Sequence[kv_pb2.Event]) -> None:
         """Copy each revision in one transaction, or in several if it is too large."""
-        operations: list[rpc_pb2.RequestOp] = []
-        last_revision = 0
-        for event in events:
-            revision = event.kv.mod_revision
-            if revision != last_revision:
-                await self._write(operations)
-                operations = []
-            last_revision = revision
-            key = self._destination_key(event.kv.key)
-            is_deletion = event.type == kv_pb2.Event.DELETE
-            operations.append(op_delete(key) if is_deletion else op_put(key, event.kv.value))
-        await self._write(operations)
+        for _, same_revision in groupby(events, lambda event: event.kv.mod_revision):
+            await self._write(map(self._operation, same_revision))
+
+    def _operation(self, event: kv_pb2.Event) -> rpc_pb2.RequestOp:
+        key = self._destination_key(event.kv.key)
+        return op_delete(key) if event.type == kv_pb2.Event.DELETE else op_put(key, event.kv.value)
 
     async def _write(self, operations: Iterable[rpc_pb2.RequestOp]) -> None:
         """Write in one transaction, or in several if it would be too large."""

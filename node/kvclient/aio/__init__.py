@@ -1,7 +1,6 @@
 """The client for asyncio.  It has the methods of the synchronous client, and the rest of etcd's API."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from datetime import datetime
 from functools import partial
 from typing import TypeVar, overload
 
@@ -35,6 +34,7 @@ from kvclient.aio._settings import Settings
 from kvclient.aio._view import View
 from kvclient.aio.leases import Candidate, Lease, Leases, Lock
 from kvclient.keys import Keys, as_bytes, as_text, prefix
+from kvclient.methods import RANGE
 from kvclient.records import Record, TxnResult, records_of
 
 __all__ = [
@@ -91,10 +91,11 @@ class Client(BaseClient):
         timeout_s: float | None = None,
     ) -> Record | None:
         """Like `kvclient.sync.Client.get`."""
-        pair = await self._get(
-            key, revision=revision, at=at, is_serializable=is_serializable, timeout_s=timeout_s
-        )
-        return None if pair is None else records_of([pair])[0]
+        if at is not None:
+            revision = await self._revision_at(at, revision, timeout_s)
+        request = rpc_pb2.RangeRequest(key=as_bytes(key), revision=revision, serializable=is_serializable)
+        records = records_of((await self._connections.unary(RANGE, request, timeout_s=timeout_s)).kvs)
+        return records[0] if records else None
 
     async def put(
         self,
@@ -124,14 +125,6 @@ class Client(BaseClient):
     ) -> TxnResult:
         """Like `kvclient.sync.Client.txn`."""
         return TxnResult.from_message(await self._txn(compare, success, failure, timeout_s=timeout_s))
-
-    async def revision_at(self, when: When) -> int:
-        """Return the store's revision at ``when``, rounded down to the second."""
-        return await self.history.revision_at(when)
-
-    async def time_of(self, revision: int) -> datetime | None:
-        """Return the second in which a revision was made, in UTC; None if that is unknown."""
-        return await self.history.time_of(revision)
 
     def watch(
         self,

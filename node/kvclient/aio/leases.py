@@ -126,8 +126,6 @@ class Lock(_AsyncLeased, BaseLock):
         holder = self._own_holder()
         return bool(holder and holder.tenure and await holder.tenure.owned())
 
-    is_acquired = owned
-
     async def refresh(self) -> None:
         await self._refresh(self._own_holder())
 

@@ -167,8 +167,6 @@ class Lock(_InThread, BaseLock):
             holder and holder.tenure and not holder.is_lost and self._runner.run(holder.tenure.owned())
         )
 
-    is_acquired = owned  # python-etcd3's name
-
     def refresh(self) -> None:
         """Renew the lock now.  The client also does this by itself.
 
