@@ -15,7 +15,17 @@ from kvtools import local
 
 __all__ = ["python_api", "stubs_of"]
 
-_VALUES = ("Record", "Change", "TxnResult", "Credentials", "TlsConfig", "KeyRange", "prefix", "from_key", "everything")
+_VALUES = (
+    "Record",
+    "Change",
+    "TxnResult",
+    "Credentials",
+    "TlsConfig",
+    "KeyRange",
+    "prefix",
+    "from_key",
+    "everything",
+)
 
 
 def python_api(entry: Callable[[str, Any], Iterator[str]] | None = None) -> Iterator[str]:

@@ -33,6 +33,7 @@ def assemble(line: CommandLine, program: str = "kvnode") -> NodeConfig:
         return NodeConfig(
             **values,
             root_password=line.root_password,
+            relies_on_users=line.relies_on_users,
             runs_as_etcd=line.replaces_etcd or program == "etcd",
         )
     except ConfigError as error:

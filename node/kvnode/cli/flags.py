@@ -50,6 +50,8 @@ class CommandLine(NamedTuple):
     root_password: str = ""
     #: Whether this is the image ``kvcluster-etcd``.
     replaces_etcd: bool = False
+    #: Whether an image listens on all addresses only because its data may have users.
+    relies_on_users: bool = False
 
 
 def flags_by_section() -> dict[str, list[Flag]]:

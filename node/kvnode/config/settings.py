@@ -13,6 +13,7 @@ from kvnode.config.values import parse_duration_s, parse_int, parse_list
 __all__ = [
     "DEFAULT_TOKEN_TTL_S",
     "JWT_METHODS",
+    "NEEDS_PASSWORD",
     "AuditWhenFull",
     "AutoCompaction",
     "CompactionMode",
@@ -33,6 +34,11 @@ __all__ = [
     "parse_log_outputs",
     "parse_log_rotation",
 ]
+
+NEEDS_PASSWORD = (
+    "this member would listen on all addresses without a password; set ETCD_ROOT_PASSWORD, or let"
+    " everybody write with ALLOW_NONE_AUTHENTICATION=yes"
+)
 
 DEFAULT_TOKEN_TTL_S = 300
 

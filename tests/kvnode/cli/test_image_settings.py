@@ -1,6 +1,9 @@
 """The settings of a member in our images. A folder stands in for the container's root."""
 
 import os
+import shutil
+import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 
@@ -12,6 +15,8 @@ from kvnode.cli.image import bitnami
 from kvnode.cli.image.bitnami import with_protections
 from kvnode.cli.image.defaults import read_in_image
 from kvnode.cli.image.volumes import Volumes
+from kvtest.commands import call_kvctl
+from kvtest.processes import ClusterProcesses
 
 BITNAMI = {"ALLOW_NONE_AUTHENTICATION": "yes"}
 
@@ -146,3 +151,29 @@ def test_bitnamis_initial_cluster_counts_beside_its_file(read, tmp_path):
 def test_bitnamis_client_certificate_is_the_servers():
     given = {"ETCD_CFG_CLIENT_CERT_FILE": "c", "ETCD_CFG_CLIENT_KEY_FILE": "k"}
     assert bitnami.as_etcd_variables(given) == {"ETCD_CERT_FILE": "c", "ETCD_KEY_FILE": "k"}
+
+
+@pytest.mark.outside
+@pytest.mark.costly
+@pytest.mark.parametrize("has_users", [False, True])
+def test_a_restored_store_is_opened_to_all_addresses_only_with_its_users(tmp_path, has_users):
+    own_network = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+    if not shutil.which("unshare") or subprocess.call([*own_network, "true"]):
+        pytest.skip("no network namespaces")
+    snapshot, data = str(tmp_path / "snapshot"), tmp_path / "var/lib/etcd"
+    with ClusterProcesses(tmp_path, flags={"bcrypt-cost": "4"}) as cluster:
+        for line in ["user add root:x", "user grant-role root root", "auth enable"] * has_users:
+            assert call_kvctl(cluster.endpoints, *line.split()).code == 0
+        assert (
+            call_kvctl(cluster.endpoints, *["--user=root:x"] * has_users, "snapshot", "save", snapshot).code
+            == 0
+        )
+    assert call_kvctl([], "snapshot", "restore", snapshot, f"--data-dir={data}").code == 0
+    command = [*own_network, sys.executable, "-m", "kvnode", f"--data-dir={data}"]
+    environment = {"KVCLUSTER_IMAGE": "etcd", "PATH": os.environ["PATH"]}
+    with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True) as member:
+        try:
+            said = next(line for line in member.stderr if "ready to serve" in line or "a password" in line)
+        finally:
+            member.kill()
+    assert ("ready to serve" in said) == has_users

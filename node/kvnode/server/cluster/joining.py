@@ -6,9 +6,11 @@ import logging
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.membership import MemberAttributes, encode_member_attributes
 from kvnode.config.node import NodeConfig
+from kvnode.config.settings import NEEDS_PASSWORD
 from kvnode.server.cluster.leveling import LevelRaiser
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
+from kvnode.server.errors import ExitCode, StartError
 from kvnode.server.polling import wait_for_event
 from kvnode.server.upkeep.corruption import CorruptionChecks
 from kvnode.status import KvError
@@ -18,6 +20,12 @@ __all__ = ["Joining"]
 RETRY_S = 0.5
 
 log = logging.getLogger(__name__)
+
+
+def _is_newly_restored(state: State) -> bool:
+    """Whether the store has members, but none of them has ever served a client."""
+    members = state.applier.membership.sorted()
+    return bool(members) and not any(member.client_urls for member in members)
 
 
 class Joining:
@@ -31,6 +39,8 @@ class Joining:
         corruption: CorruptionChecks,
         leveling: LevelRaiser,
     ) -> None:
+        if config.relies_on_users and not state.applier.auth.is_enabled and _is_newly_restored(state):
+            raise StartError(NEEDS_PASSWORD, exit_code=ExitCode.CONFIG)
         self._config = config
         self._consensus = consensus
         self._state = state
