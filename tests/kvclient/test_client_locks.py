@@ -134,6 +134,7 @@ async def test_the_next_waiter_gets_the_lock_when_its_holder_dies(
         await until_queue_is(client, space, 2)
         await client.lease.revoke(dying.lease_id)
         await asyncio.wait_for(waiting, DEADLINE_S)
+        assert not await dying.close()
 
 
 async def test_a_waiter_whose_session_ends_does_not_get_the_lock(
@@ -144,7 +145,7 @@ async def test_a_waiter_whose_session_ends_does_not_get_the_lock(
         waiting = asyncio.create_task(Mutex(dying, space).lock())
         await until_queue_is(client, space, 2)
         await client.lease.revoke(dying.lease_id)
-        await client.lease.revoke(session.lease_id)
+        await session.close()
         with pytest.raises(LockLostError):
             await asyncio.wait_for(waiting, DEADLINE_S)
 

@@ -101,6 +101,7 @@ class Mutex(Tenure):
                     async with asyncio.timeout(timeout_s):
                         header = await self._wait_for_turn(place)
                     if header is None:
+                        self._session._is_loss_known = True
                         raise LockLostError("the session ended while it waited for the lock")
                 except BaseException as error:
                     with contextlib.suppress(KvClientError):

@@ -192,6 +192,7 @@ class Tenure:
         self._stop_monitoring()
         self._held_place, self._was_lost = place, was_lost
         self._was_displaced &= was_lost
+        self._session._is_loss_known &= was_lost
         self._session._held_names[self] = self._name
         self._monitors = [in_background(self._watch_key(place)), *filter(None, [self._session._task])]
         for monitor in self._monitors:
