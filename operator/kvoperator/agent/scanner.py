@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from kvclient.aio import Client
+from kvclient._services.client import Client
 from kvclient.history import Ancestry, Position, ancestry
 from kvnode.backoff import Backoff
 from kvnode.pb.history_pb2 import Lineage
