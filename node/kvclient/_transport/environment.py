@@ -202,10 +202,8 @@ def client_from_env(
     resolved = given.with_secret()
     if prefix is True:
         prefix = _named_prefix(given)
-    tls, credentials = resolved.tls(), resolved.credentials()
-    client = kind(
-        resolved.required_endpoints(), tls=tls, credentials=credentials, prefix=prefix or "", **options
-    )
+    options |= {"tls": resolved.tls(), "credentials": resolved.credentials(), "prefix": prefix or ""}
+    client = kind(resolved.required_endpoints(), **options)
     secret = FollowedSecret(given)
     secret.attach(client)
     _endpoints_of[secret] = resolved.endpoints
