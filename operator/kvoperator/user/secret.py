@@ -72,14 +72,11 @@ def values_of(secret: Manifest | None, spec: UserSpec) -> dict[str, bytes]:
 
 
 def is_own(secret: Manifest, user: Manifest) -> bool:
-    """Whether the operator created the Secret for this KVUser.
-
-    The owner is matched by name, because uids change in a restore from a backup.
-    """
+    """Whether the operator created the Secret for this KVUser, or a backup tool restored it without owner."""
     metadata = secret["metadata"]
     owners = [owner for owner in metadata.get("ownerReferences") or () if owner.get("controller")]
     if owners:
-        return (owners[0]["kind"], owners[0]["name"]) == ("KVUser", user["metadata"]["name"])
+        return bool(owners[0]["uid"] == user["metadata"]["uid"])
     # `kubectl replace` can drop the Secret's owner and labels, but keeps its uid. So also accept the uid that
     # the KVUser's status records.
     is_known = metadata["uid"] == (user.get("status") or {}).get("secretUID")

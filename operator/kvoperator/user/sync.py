@@ -14,6 +14,7 @@ from typing import Final
 
 from kvoperator.base.accounts import certificate_users
 from kvoperator.base.kind import Tools
+from kvoperator.base.namesakes import awaits_collection, is_left_by_namesake
 from kvoperator.base.passwords import new_password
 from kvoperator.clients.accounts import AccountsApi
 from kvoperator.clients.kube import Manifest
@@ -61,7 +62,7 @@ from kvoperator.user.tls import certificate_user_in, user_tls
 
 __all__ = ["UserSync"]
 
-_WAITING_FOR_CLUSTER: Final = (Reason.CLUSTER_NOT_READY, Reason.AUTHENTICATION_OFF, Reason.QUOTA_PENDING)
+_WAITS: Final = (Reason.CLUSTER_NOT_READY, Reason.AUTHENTICATION_OFF, Reason.QUOTA_PENDING, Reason.PENDING)
 _SHOW_DRIFT_S: Final = 3600.0
 """How long `kubectl get` shows that a password was reset: as long as Kubernetes keeps the Event."""
 
@@ -87,7 +88,7 @@ class UserSync:
             return await self._sync()
         except (BlockedError, KubeRefusedError) as error:
             reason = error.reason if isinstance(error, BlockedError) else Reason.REFUSED
-            if reason in _WAITING_FOR_CLUSTER or is_new(self.user) or self._known_permissions() is None:
+            if reason in _WAITS or is_new(self.user) or self._known_permissions() is None:
                 raise
             message = f"{self.spec.identity.user} keeps its old login until the KVUser is fixed or deleted"
             raise BlockedError(reason, f"{message}: {error}") from error
@@ -103,7 +104,10 @@ class UserSync:
                 "with another spec.secret.name"
             )
             raise BlockedError(Reason.SECRET_TAKEN, message)
-        live = await tools.cache.current_secret(self.user["metadata"]["namespace"], spec.secret_name)
+        metadata = self.user["metadata"]
+        live = await tools.cache.current_secret(metadata["namespace"], spec.secret_name)
+        if is_left_by_namesake(live, "KVUser", metadata["name"], [metadata["uid"]]):
+            raise BlockedError(Reason.PENDING, awaits_collection(f"Secret {spec.secret_name}", "KVUser"))
         if live is not None and not is_own(live, self.user):
             message = (
                 f"Secret {spec.secret_name} exists, and is not this KVUser's. Delete it, or create the "

@@ -83,6 +83,11 @@ class Teams:
         for kind in kinds or (USERS, SECRETS):
             self.kube.remove(kind, self.kube.find(kind, team, "web"))
 
+    def replace_user(self, team):
+        """As a backup tool does, which restores the Secret without an owner."""
+        self.kube.remove(USERS, self.kube.find(USERS, team, "web"), keeps_dependents=True)
+        self.add(team)
+
     def withdraw(self, team):
         self.kube.update(
             NAMESPACES, self.kube.find(NAMESPACES, "", team), lambda one: one["metadata"].pop("labels")
@@ -430,8 +435,7 @@ async def test_a_spec_that_becomes_invalid_while_waking_admits_no_deleted_login(
 async def test_members_that_refuse_a_smaller_permission_still_revoke_the_larger(teams, prefix, is_replaced):
     accounts, recover = teams.world.accounts, teams.fail(auth.GrantPermission, FULL)
     if is_replaced:  # with the same Secret
-        teams.delete("a", USERS)
-        teams.add("a")
+        teams.replace_user("a")
     teams.ask_for("a", [{"prefix": prefix, "access": "Read"}])
     await teams.run(1)
     assert (accounts.permissions["kvuser:a/web"], teams.reason("a")) == ({}, "ClusterNotReady")
@@ -490,8 +494,7 @@ async def test_a_blocked_tenant_loses_a_role_that_was_given_by_hand(teams):
 @pytest.mark.parametrize("is_paused", [False, True])
 async def test_a_successor_with_the_same_secret_takes_over_without_a_gap(teams, is_paused):
     revision = teams.world.accounts.revision
-    teams.delete("a", USERS)
-    teams.add("a")
+    teams.replace_user("a")
     for state in (is_paused, False):
         teams.world.change_spec({"paused": state})
         await teams.run()

@@ -197,6 +197,7 @@ async def test_a_promoted_standby_has_only_the_users_whose_kvusers_name_it(world
         add_account(world, name, f"kvuser:{name}")
     add_user(world, clusterRef={"name": "main"})
     await world.kube.patch(USERS, NAMESPACE, "shop", {"status": {"cluster": "main"}}, subresource="status")
+    del of_main["metadata"]["ownerReferences"]  # the KVUser has another uid in this world
     world.kube.put(SECRETS, of_main)
     await turns(world, 2)
     assert world.condition("Ready")["message"].endswith("at the promotion: gone, shop")

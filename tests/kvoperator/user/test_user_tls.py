@@ -121,6 +121,25 @@ async def test_a_certificate_goes_on_working_while_its_user_or_its_secret_stays(
     assert world.accounts.revision == revision
 
 
+async def test_a_user_that_is_created_again_takes_nothing_from_its_predecessors_secret() -> None:
+    world = await with_user()
+    leaked, certificate = read_secret(world, "shop"), certificate_name(world)
+    remove(world, USERS)
+    add_user(world)
+    for _ in range(4):  # without the world's turns, in which the garbage collector runs
+        world.now_s += 10
+        await world.operator_pass()
+    ready = user_condition(world)
+    assert (ready["status"], ready["reason"], read_secret(world, "shop")) == ("False", "Pending", leaked)
+    assert "Secret shop, which belongs to a deleted KVUser" in ready["message"]
+    assert world.accounts.roles.keys() == {"root"}
+    remove(world, SECRETS)
+    await turns(world, 3, seconds=10)
+    assert user_condition(world)["reason"] == "AllGood"
+    assert not world.accounts.accepts("shop", leaked["password"])
+    assert certificate not in world.accounts.roles
+
+
 async def test_restored_data_admits_the_present_certificate_and_no_older_one() -> None:
     world = await with_user()
     backed_up = copy.deepcopy(vars(world.accounts))
