@@ -72,12 +72,12 @@ class Identity:
     def users(self) -> tuple[str, ...]:
         return self.user, *self.stand_ins
 
-    def certificate_user(self, uid: str) -> str:
+    def certificate_user(self, seed: str) -> str:
         """A further user with the same role and no password, whom the operator's certificates name.
 
-        ``uid`` is the KVUser's, so a deleted one's certificate opens nothing for a successor of its name.
+        ``seed`` differs for each KVUser of a name and for each of its Secrets, so that no name comes back.
         """
-        return f"{self._certificate_stem}{hashlib.sha256(uid.encode()).hexdigest()[:_TAG_LENGTH]}"
+        return f"{self._certificate_stem}{hashlib.sha256(seed.encode()).hexdigest()[:_TAG_LENGTH]}"
 
     def is_certificate_user(self, name: str) -> bool:
         """Whether ``name`` is that user of any KVUser with this user name."""

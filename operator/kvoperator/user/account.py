@@ -31,8 +31,8 @@ class Checked:
     """See `KnownAuth.stamp`."""
     spec: UserSpec | None = None
     certificate_user: str = ""
-    login: tuple[str, SecretNotes] | None = None
-    """The password's digest, and the state of its rotation."""
+    login: tuple[str, str, SecretNotes] | None = None
+    """The Secret's user, the digest of its password, and the state of its rotation."""
 
 
 @dataclass(slots=True)

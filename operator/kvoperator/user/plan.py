@@ -5,9 +5,13 @@ directly would lock them out for that time. A certificate in the Secret is no he
 don't use it. A rotation therefore uses a second user with the same role, the stand-in.
 
 For the user "app", the stand-in "app+next" gets the new password first, and the Secret switches to that name.
-"app" keeps the old password until the grace period ends. Then it gets the new one, and the Secret switches
-back. The stand-in is not deleted, because a pod that started during the rotation may still have its name in
-an environment variable. For the same reason the next rotation uses "app+next2", and the two then take turns.
+"app" keeps the old password until the grace period ends, and then gets the new one too. The Secret goes on
+naming the stand-in, because each change of it may restart pods. The next rotation uses "app+next2", and the
+two then take turns.
+
+A certificate can't be revoked, so it ends with the user that it names. A Secret that replaces a deleted one
+has a certificate for a new user. But certificates from 0.10.0 name "app" itself, which is therefore retired:
+it stays only to reserve the name, without a role.
 """
 
 from collections.abc import Collection, Mapping
@@ -18,7 +22,15 @@ from kvoperator.model.permissions import covers, plan_permissions
 from kvoperator.model.users import Identity
 from kvoperator.user.spec import UserSpec
 
-__all__ = ["Account", "Accounts", "is_foreign", "next_turn", "plan_accounts", "plan_certificate_user"]
+__all__ = [
+    "Account",
+    "Accounts",
+    "is_foreign",
+    "next_turn",
+    "plan_accounts",
+    "plan_certificate_user",
+    "plan_retirement",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,8 +57,10 @@ def is_foreign(existing: Accounts, *, was_created: bool) -> bool:
     return existing.permissions is None and not was_created and bool(existing.users)
 
 
-def next_turn(identity: Identity, existing: Accounts, last_turn: int) -> int:
-    """Which stand-in gets a new password. Pods may still log in as the one from the last rotation."""
+def next_turn(identity: Identity, existing: Accounts, login: str, last_turn: int) -> int:
+    """Which stand-in gets a new password. Pods log in as ``login``, or as the one from the last rotation."""
+    if login in identity.stand_ins:
+        return 1 - identity.stand_ins.index(login)
     last = existing.users.get(identity.stand_ins[last_turn])
     return last_turn if last is None or last.has_password else 1 - last_turn
 
@@ -63,11 +77,19 @@ def _widened(present: auth.Permissions, wanted: auth.Permissions) -> auth.Permis
 
 
 def plan_accounts(
-    spec: UserSpec, existing: Accounts, password: str | None, *, stand_in: str | None, is_takeover: bool
+    spec: UserSpec,
+    existing: Accounts,
+    login: str,
+    password: str | None,
+    *,
+    keeps_old: bool,
+    is_retired: bool,
+    is_takeover: bool,
 ) -> list[auth.AuthChange]:
     """The changes, in the order in which to make them.
 
-    During a rotation, only ``stand_in`` gets the password, and the other users keep theirs.
+    ``login`` is the user that the Secret names. With ``keeps_old``, only that one gets the password, and the
+    others keep theirs.
 
     With ``is_takeover``, the existing users belong to an earlier KVUser of this name. They are recreated
     unless they have the right password, because that is the only way to remove a password, or to give one to
@@ -80,9 +102,9 @@ def plan_accounts(
     changes += plan_permissions(role, present, _widened(present, spec.permissions))
     for name in identity.users:
         account = existing.users.get(name)
-        if account is None and name not in (identity.user, stand_in):
+        if (account is None and name not in (identity.user, login)) or (is_retired and name == identity.user):
             continue
-        is_kept = stand_in not in (None, name)
+        is_kept = keeps_old and name != login
         if is_takeover and account is not None and not account.has_password:
             # This comes first, so that the old login ends even if the members refuse another change.
             changes.insert(0, auth.DeleteUser(name))
@@ -105,6 +127,22 @@ def plan_certificate_user(identity: Identity, existing: Accounts, name: str) -> 
     if account := existing.users.get(name):
         return _give_only(identity.role, name, account.roles)
     return [auth.AddUser(name, None), *_give_only(identity.role, name, ())] if name else []
+
+
+def plan_retirement(
+    identity: Identity, existing: Accounts, unknown_password: str | None, *, keeps_old: bool
+) -> list[auth.AuthChange]:
+    """The changes that make the KVUser's own user useless.
+
+    It is created again, because that ends its tokens, and their clients log in with the new Secret. If it
+    only lost its role, they would be refused for good.
+    """
+    user = identity.user
+    if (account := existing.users.get(user)) is None:
+        return [auth.AddUser(user, unknown_password)]
+    if keeps_old:
+        return [auth.RevokeRole(user, other) for other in sorted(account.roles - {identity.role})]
+    return [auth.DeleteUser(user), auth.AddUser(user, unknown_password)] if account.roles else []
 
 
 def _give_only(role: str, user: str, present: Collection[str]) -> list[auth.AuthChange]:

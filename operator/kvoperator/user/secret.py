@@ -27,6 +27,8 @@ __all__ = [
 ]
 
 _FILES: Final = {"ETCDCTL_CACERT": "authority", "ETCDCTL_CERT": "certificate", "ETCDCTL_KEY": "privateKey"}
+_OPTIONAL_NOTES: Final = ("turn", "seed", "is_retired")
+"""Left out while they are empty. After a rollback, an earlier release discards notes that it doesn't know."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,10 +44,15 @@ class SecretNotes:
     that somebody changed the password in the cluster. Otherwise the Secret has a new password.
     """
     pending: str = ""
-    """During a rotation: digest of the new password, which only the stand-in user has; see `user.plan`."""
+    """During a rotation: digest of the new password, which only the Secret's user has; see `user.plan`."""
     pending_until_s: int = 0
+    """During a rotation: when the old credentials end."""
     turn: int = 0
     """Which of the two stand-ins the latest rotation has used."""
+    seed: str = ""
+    """Makes the certificate's user differ from those of the KVUser's earlier Secrets."""
+    is_retired: bool = False
+    """The KVUser's own user gets no role any more, because an earlier certificate may name it."""
 
 
 def digest_of(user: Manifest, password: str | None) -> str:
@@ -61,7 +68,7 @@ def notes_of(secret: Manifest | None) -> SecretNotes:
     except (KeyError, TypeError, ValueError):
         return SecretNotes()
     is_valid = isinstance(notes.keys, dict) and isinstance(notes.pending_until_s, int)
-    return replace(notes, turn=int(bool(notes.turn))) if is_valid else SecretNotes()
+    return replace(notes, turn=int(bool(notes.turn)), seed=str(notes.seed)) if is_valid else SecretNotes()
 
 
 def values_of(secret: Manifest | None, spec: UserSpec) -> dict[str, bytes]:
@@ -131,8 +138,7 @@ def user_secret(
     content.setdefault("port", b"%d" % names.CLIENT_PORT)
     for entry, prefix in prefixes_of(user, spec, live).items():
         content.setdefault(entry, prefix.encode())
-    # After a rollback, the previous release discards notes that have a `turn`.
-    written = {name: value for name, value in asdict(notes).items() if value or name != "turn"}
+    written = {name: value for name, value in asdict(notes).items() if value or name not in _OPTIONAL_NOTES}
     annotations = {names.ANNOTATION_NOTES: json.dumps(written, sort_keys=True)}
     if changed_s := now_s if _is_outdated(live, spec, values, notes) else change_time(live):
         annotations[names.ANNOTATION_CREDENTIALS_CHANGED] = to_timestamp(changed_s)

@@ -1,6 +1,7 @@
 """The status of a KVUser."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from kvoperator.base.kind import Tools
@@ -18,7 +19,7 @@ from kvoperator.model.conditions import (
 from kvoperator.model.edits import edit_fields
 from kvoperator.model.status import to_timestamp
 
-__all__ = ["BlockedError", "write_status"]
+__all__ = ["BlockedError", "announce_rotation", "has_rotated", "patch_status", "write_status"]
 
 
 _READY_REASONS: Final = (
@@ -47,11 +48,13 @@ async def write_status(
     fields: Manifest | None = None,
     *,
     rest: Reason | None = None,
+    rotation: tuple[bool, str] | None = None,
 ) -> Manifest:
     """Write the conditions and further fields if they have changed. Return the KVUser as it is now.
 
     Args:
         rest: Why the cluster manages no users although nothing is wrong. Nobody should wait for Ready then.
+        rotation: Whether old credentials still work, and a message. Without it, Progressing stays as it is.
     """
     metadata = user["metadata"]
     before = user.get("status") or {}
@@ -59,26 +62,20 @@ async def write_status(
     old = parse_conditions(before.get("conditions") or ())
     now_text = to_timestamp(tools.clock())
     # Not sorted by type, because scripts may take Ready by its index.
-    conditions = [
-        merge_conditions(old, [new], now_text=now_text)[0]
-        for new in _conditions(reason, message, rest, generation)
-    ]
+    wanted = list(_conditions(reason, message, rest, generation))
+    if rotation is not None:
+        wanted.append(_progressing(*rotation, generation))
+    else:
+        wanted += (replace(one, observed_generation=generation) for one in old if _is_progressing(one))
+    conditions = [merge_conditions(old, [new], now_text=now_text)[0] for new in wanted]
     status = {"observedGeneration": generation, "conditions": [new.to_json() for new in conditions]}
     status |= edit_fields(before, conditions, generation)
     hidden = ("cluster", "clusterID", "quotaUsed") if reason is Reason.NOT_GRANTED else ()
     kept = {name: value for name, value in before.items() if name not in hidden}
     after = {name: value for name, value in (kept | status | (fields or {})).items() if value is not None}
     if patch := merge_patch(before, after):
-        await tools.guard.confirm(is_harmless=True)
-        user = await tools.cache.patch(
-            USERS,
-            metadata["namespace"],
-            metadata["name"],
-            {"status": patch},
-            uid=metadata["uid"],
-            subresource="status",
-        )
-        if all(previous.reason != reason for previous in old):
+        user = await patch_status(tools, user, patch)
+        if all(previous.reason != reason for previous in old if not _is_progressing(previous)):
             event = Event(
                 reason=reason.value,
                 message=message,
@@ -86,6 +83,42 @@ async def write_status(
             )
             await tools.events.post(user, event)
     return user
+
+
+async def announce_rotation(tools: Tools, user: Manifest, message: str) -> Manifest:
+    """Set Progressing, and nothing else. Return the KVUser as it is now."""
+    old = parse_conditions(user["status"].get("conditions") or ())
+    new = _progressing(True, message, user["metadata"].get("generation", 0))
+    conditions = [one for one in old if not _is_progressing(one)]
+    conditions += merge_conditions(old, [new], now_text=to_timestamp(tools.clock()))
+    return await patch_status(tools, user, {"conditions": [one.to_json() for one in conditions]})
+
+
+def has_rotated(user: Manifest) -> bool:
+    """A KVUser has the condition Progressing from its first rotation on."""
+    return any(map(_is_progressing, parse_conditions((user.get("status") or {}).get("conditions") or ())))
+
+
+async def patch_status(tools: Tools, user: Manifest, patch: Manifest) -> Manifest:
+    metadata = user["metadata"]
+    await tools.guard.confirm(is_harmless=True)
+    return await tools.cache.patch(
+        USERS,
+        metadata["namespace"],
+        metadata["name"],
+        {"status": patch},
+        uid=metadata["uid"],
+        subresource="status",
+    )
+
+
+def _is_progressing(one: Condition) -> bool:
+    return one.type == ConditionType.PROGRESSING
+
+
+def _progressing(is_rotating: bool, message: str, generation: int) -> Condition:
+    reason = Reason.ROTATING_PASSWORD if is_rotating else Reason.RECONCILED
+    return condition(ConditionType.PROGRESSING, is_rotating, reason, message, generation=generation)
 
 
 def _conditions(reason: Reason, message: str, rest: Reason | None, generation: int) -> Iterator[Condition]:

@@ -3,9 +3,7 @@
 The account is updated first, so that the Secret works at once. A dry run before that shows whether the
 Secret can be written.
 
-During a password rotation, a second user with
-the same role (the stand-in) has the new password while the old password stays valid; see `user.plan`. An
-annotation on the Secret (the notes) records the state of the rotation.
+During a rotation, the old credentials stay valid beside the new ones; see `user.rotation`.
 """
 
 from contextlib import suppress
@@ -39,25 +37,32 @@ from kvoperator.user.plan import (
     Account,
     Accounts,
     is_foreign,
-    next_turn,
     plan_accounts,
     plan_certificate_user,
+    plan_retirement,
 )
 from kvoperator.user.pods import refresh_mounts, restart_advice, stale_pods
 from kvoperator.user.prefixes import STATUS_FIELDS, has_keys_under, prefix_advice
 from kvoperator.user.quotas import is_rule_set, quota_problem, shown_usage
+from kvoperator.user.rotation import (
+    Login,
+    lasting_credentials,
+    next_login,
+    present_login,
+    rotation_message,
+    should_retire,
+)
 from kvoperator.user.secret import (
     SecretNotes,
     digest_of,
     is_own,
-    notes_of,
     prefixes_of,
     user_secret,
     values_of,
 )
 from kvoperator.user.sources import SecretReader
 from kvoperator.user.spec import UserSpec
-from kvoperator.user.status import BlockedError, write_status
+from kvoperator.user.status import BlockedError, announce_rotation, has_rotated, patch_status, write_status
 from kvoperator.user.tls import certificate_user_in, user_tls
 
 __all__ = ["UserSync"]
@@ -121,45 +126,45 @@ class UserSync:
         status = await auth_status(tools, cluster)
         old_values = values_of(live, spec)
         password = await self._password(old_values.get("password"))
-        tls = await user_tls(self._sources, spec, old_values)
+        login = present_login(self.user, spec, live, old_values)
+        notes = login.notes
+        tls = await user_tls(self._sources, spec, old_values, notes.seed)
         if spec.certificate_source is None:
             self._certificate_user = certificate_user_in(tls.values, spec.identity)
-        notes = replace(notes_of(live), keys=spec.keys)
-        values = {
-            "endpoints": cluster.service_url.encode(),
-            "username": spec.identity.user.encode(),
-            **tls.values,
-        }
+        values = {"endpoints": cluster.service_url.encode(), "username": login.user.encode(), **tls.values}
         if password is not None:
             values["password"] = password.encode()
         digest = digest_of(self.user, password)
-        is_grace_over = notes.pending and tools.clock() >= notes.pending_until_s
-        if is_grace_over or self.state.checked != replace(self._wanted(), login=(digest, notes)):
+        is_deleted = live is None and login.has_lost_notes
+        is_due = login.has_lost_notes or (login.is_rotating and tools.clock() >= notes.pending_until_s)
+        if is_due or self.state.checked != replace(self._wanted(), login=(login.user, digest, notes)):
             if live is None or digest != (notes.pending or notes.applied):
                 await self._try_secret(self._secret(values, notes, live))
-            # True if the existing Secret was written for the same login method (password or certificate) that
-            # the spec asks for now.
-            knows_login = live is not None and bool(notes.applied) == spec.has_password
             async with await cluster.accounts(tools) as accounts:
                 status = await auth_status(tools, cluster, accounts)
-                notes = await self._sync_accounts(accounts, status, password, notes, knows_login=knows_login)
-        if notes.pending:
-            values["username"] = spec.identity.stand_ins[notes.turn].encode()
-        secret = await self._write_secret(values, notes, live)
+                login = await self._sync_accounts(accounts, status, password, login, has_secret=bool(live))
+        values["username"] = login.user.encode()
+        if is_deleted:
+            # Whoever sees the new Secret can then wait for Progressing, and won't get the last rotation's.
+            self.user = await announce_rotation(tools, self.user, f"replacing Secret {spec.secret_name}")
+        secret = await self._write_secret(values, login.notes, live)
         self.state.new_password = ""
+        if is_deleted:  # the next deletion needs these, even if this pass doesn't get to its report
+            fields = {"secretUID": secret["metadata"]["uid"], "username": login.user}
+            self.user = await patch_status(tools, self.user, fields)
         if self._is_moving:
             await refresh_mounts(tools, secret)
-        elif live is None and self._certificate_user:
-            with suppress(KubeError):  # running pods have a predecessor's certificate, which has ended
+        elif is_deleted or (live is None and self._certificate_user):
+            with suppress(KubeError):  # running pods have credentials that end soon, or have ended
                 await refresh_mounts(tools, secret)
         if not covers(spec.permissions, self._known_permissions() or {}):
             return False  # the status describes this spec only after the cluster has narrowed the role
-        reason = await self._report(secret, status, notes, tls.problem)
-        return self._may_rest(reason, notes)
+        reason = await self._report(secret, status, login, tls.problem)
+        return self._may_rest(reason, login)
 
-    def _may_rest(self, reason: Reason, notes: SecretNotes) -> bool:
+    def _may_rest(self, reason: Reason, login: Login) -> bool:
         # In the status, a full prefix hides a rotation or a move.
-        is_changing = notes.pending or self.spec.identity.cluster != self.cluster.name
+        is_changing = login.is_rotating or self.spec.identity.cluster != self.cluster.name
         return reason in (Reason.ALL_GOOD, Reason.PREFIX_FULL) and not is_changing
 
     @property
@@ -178,10 +183,11 @@ class UserSync:
         )
         old_values = values_of(live, self.spec)
         if live is not None and is_own(live, self.user) and old_values.keys() >= {"endpoints", "username"}:
-            tls = await user_tls(self._sources, self.spec, old_values, can_add_user=False)
-            await self._write_secret(
-                {**old_values, **tls.values}, replace(notes_of(live), keys=self.spec.keys), live
-            )
+            login = present_login(self.user, self.spec, live, old_values)
+            if login.has_lost_notes:
+                return  # only the members can tell what those said
+            tls = await user_tls(self._sources, self.spec, old_values, login.notes.seed, can_add_user=False)
+            await self._write_secret({**old_values, **tls.values}, login.notes, live)
 
     def _secret(self, values: dict[str, bytes], notes: SecretNotes, live: Manifest | None) -> Manifest:
         common = CommonMetadata() if self.cluster.grant else self.cluster.spec.common_metadata
@@ -225,16 +231,86 @@ class UserSync:
         accounts: AccountsApi,
         status: AuthStatus,
         password: str | None,
+        login: Login,
+        *,
+        has_secret: bool,
+    ) -> Login:
+        """Make the changes that the cluster needs. Return the login for the Secret."""
+        spec, identity, wanted = self.spec, self.spec.identity, self._wanted()
+        digest, notes = digest_of(self.user, password), login.notes
+        was_created = (self.user.get("status") or {}).get("clusterID") == hex_id(status.cluster_id)
+        existing = await self._read_accounts(accounts, status, password, notes, was_created=was_created)
+        is_name_new = bool(self._certificate_user) and self._certificate_user not in existing.users
+        former: list[str] = []
+        # Restored data may have the certificate user of any earlier KVUser or Secret.
+        has_had_others = login.is_rotating or login.has_lost_notes or (notes.seed and self._certificate_user)
+        if existing.permissions is not None and (is_name_new or not was_created or has_had_others):
+            former = [
+                one for one in await certificate_users(accounts, identity) if one != self._certificate_user
+            ]
+        if login.has_lost_notes:
+            own = existing.users.get(identity.user)
+            is_retired = own is not None and not own.roles and spec.certificate_source is None
+            is_retired |= not has_secret and should_retire(
+                spec, names_user=bool(self._certificate_user), had_certificate_user=bool(former)
+            )
+            login = replace(login, notes=replace(notes, is_retired=is_retired))
+        # The old credentials stay valid for running applications. That is needed only if the account was
+        # created in this very cluster. In one with a new ID, such as a restored one, none relies on them.
+        may_wait = was_created and status.is_enabled
+        rejecting = {name for name, one in existing.users.items() if password and not one.has_password}
+        is_known = digest == (notes.pending or notes.applied)
+        if may_wait and is_known and rejecting & self._users_with_password(existing, login):
+            await self._report_drift()
+        login = next_login(
+            spec,
+            login,
+            existing,
+            digest,
+            self.tools.clock(),
+            has_new_password=not is_known and login.user in rejecting,
+            has_new_certificate=login.has_lost_notes and (is_name_new or not has_secret),
+            may_wait=may_wait,
+        )
+        keeps_old, is_retired = login.is_rotating, login.notes.is_retired
+        # Old certificates end first, even if a later change fails.
+        changes: list[AuthChange] = [] if keeps_old else [*map(DeleteUser, former)]
+        if is_retired and existing.permissions is not None:
+            changes += plan_retirement(identity, existing, password and new_password(), keeps_old=keeps_old)
+        # True if the existing Secret was written for the same login method (password or certificate) that
+        # the spec asks for now.
+        knows_login = has_secret and bool(notes.applied or notes.pending) == spec.has_password
+        changes += plan_accounts(
+            spec,
+            existing,
+            login.user,
+            password,
+            keeps_old=keeps_old,
+            is_retired=is_retired,
+            is_takeover=not was_created and not knows_login,
+        )
+        changes += plan_certificate_user(identity, existing, self._certificate_user)
+        if is_retired and existing.permissions is None:  # without the role, the user would look foreign
+            changes += plan_retirement(identity, existing, password and new_password(), keeps_old=False)
+        await self._apply_changes(accounts, existing, changes)
+        self._claim(wanted.stamp)
+        # Check a new password in the next pass: a user that was made without one ignores it.
+        if not any(isinstance(change, SetPassword) for change in changes):
+            self.state.checked = replace(wanted, login=(login.user, digest, login.notes))
+        return login
+
+    async def _read_accounts(
+        self,
+        accounts: AccountsApi,
+        status: AuthStatus,
+        password: str | None,
         notes: SecretNotes,
         *,
-        knows_login: bool,
-    ) -> SecretNotes:
-        """Make the changes that the cluster needs. Return the new notes."""
-        identity, wanted = self.spec.identity, self._wanted()
-        digest = digest_of(self.user, password)
-        now_s = self.tools.clock()
+        was_created: bool,
+    ) -> Accounts:
+        """The KVUser's role and users, and which of them have the password."""
+        identity = self.spec.identity
         existing = await read_accounts(accounts, identity, self._certificate_user)
-        was_created = (self.user.get("status") or {}).get("clusterID") == hex_id(status.cluster_id)
         if is_foreign(existing, was_created=was_created):
             message = (
                 f"the cluster has a user {identity.user} that this KVUser has not created. Delete that "
@@ -243,55 +319,33 @@ class UserSync:
             raise BlockedError(Reason.USERNAME_TAKEN, message)
 
         async def check_password(name: str, account: Account) -> Account:
-            if password is None or name == self._certificate_user:
+            is_retired = notes.is_retired and name == identity.user
+            if password is None or name == self._certificate_user or is_retired:
                 return account
             if not status.is_enabled:  # then nobody can log in
-                return replace(account, has_password=digest == notes.applied)
+                return replace(account, has_password=digest_of(self.user, password) == notes.applied)
             return replace(account, has_password=await accounts.accepts(name, password))
 
         users = {name: await check_password(name, account) for name, account in existing.users.items()}
-        existing, user = replace(existing, users=users), users.get(identity.user)
-        is_password_rejected = status.is_enabled and password is not None and user and not user.has_password
-        # A rotation keeps the old password valid for running applications. That is needed only if the account
-        # was created in this very cluster (`was_created`). In a cluster with a new ID, such as a restored
-        # one, no application relies on the old password.
-        is_rotation = bool(is_password_rejected) and was_created and digest != notes.applied
-        # The user accepts a password that is taken back, but pods may have read the pending one.
-        is_rotation |= bool(notes.pending and user and user.has_password) and was_created
-        if is_password_rejected and was_created and not is_rotation:
-            # Somebody changed the password directly in the cluster. Report this before resetting it: if the
-            # reset succeeded but its response were lost, later passes would find the right password and never
-            # report the change.
-            message = f"somebody has changed the password of {identity.user} in the cluster; resetting it"
-            fields = {"lastPasswordReset": to_timestamp(now_s)}
-            self.user = await write_status(self.tools, self.user, Reason.PASSWORD_DRIFTED, message, fields)
-        until_s = notes.pending_until_s if notes.pending == digest else int(now_s) + self.spec.grace_s
-        keeps_old_password = is_rotation and now_s < until_s
-        is_new_rotation = keeps_old_password and notes.pending != digest
-        turn = next_turn(identity, existing, notes.turn) if is_new_rotation else notes.turn
-        changes = plan_accounts(
-            self.spec,
-            existing,
-            password,
-            stand_in=identity.stand_ins[turn] if keeps_old_password else None,
-            is_takeover=not was_created and not knows_login,
+        return replace(existing, users=users)
+
+    def _users_with_password(self, existing: Accounts, login: Login) -> set[str]:
+        """Those that applications log in as, and to which the operator has given the Secret's password."""
+        identity = self.spec.identity
+        own = existing.users.get(identity.user)
+        is_in_use = own and own.roles and not (login.is_rotating or login.notes.is_retired)
+        return {login.user, identity.user} if is_in_use else {login.user}
+
+    async def _report_drift(self) -> None:
+        """Report a password that somebody has changed in the cluster, before it is reset.
+
+        If the reset succeeded but its response were lost, later passes would find nothing to report.
+        """
+        message = (
+            f"somebody has changed the password of {self.spec.identity.user} in the cluster; resetting it"
         )
-        changes += plan_certificate_user(identity, existing, self._certificate_user)
-        is_name_new = self._certificate_user and self._certificate_user not in existing.users
-        if existing.permissions is not None and (is_name_new or not was_created):
-            # The role may be a predecessor's. Its certificate ends first, even if a later change fails.
-            others = set(await certificate_users(accounts, identity)) - {self._certificate_user}
-            changes[:0] = map(DeleteUser, sorted(others))
-        await self._apply_changes(accounts, existing, changes)
-        if keeps_old_password:
-            notes = replace(notes, pending=digest, pending_until_s=until_s, turn=turn)
-        else:
-            notes = SecretNotes(keys=notes.keys, applied=digest, turn=turn)
-        self._claim(wanted.stamp)
-        # Check a new password in the next pass: a user that was made without one ignores it.
-        if not any(isinstance(change, SetPassword) for change in changes):
-            self.state.checked = replace(wanted, login=(digest, notes))
-        return notes
+        fields = {"lastPasswordReset": to_timestamp(self.tools.clock())}
+        self.user = await write_status(self.tools, self.user, Reason.PASSWORD_DRIFTED, message, fields)
 
     def _claim(self, stamp: object = None) -> None:
         known = self.tools.known_auth[self.cluster.key]
@@ -322,9 +376,7 @@ class UserSync:
             return f'{user} may use no key under "{spec.prefix}". Correct spec.prefix or spec.permissions'
         return ""
 
-    async def _report(
-        self, secret: Manifest, status: AuthStatus, notes: SecretNotes, tls_problem: str
-    ) -> Reason:
+    async def _report(self, secret: Manifest, status: AuthStatus, login: Login, tls_problem: str) -> Reason:
         spec = self.spec
         now_s = self.tools.clock()
         user = spec.identity.user
@@ -332,7 +384,7 @@ class UserSync:
         fields = {
             **{STATUS_FIELDS[entry]: text for entry, text in prefixes_of(self.user, spec, secret).items()},
             "quotaUsed": shown_usage(self.tools, self.user, self.cluster, grant.prefix if grant else None),
-            "username": user,
+            "username": login.user,
             "secretName": spec.secret_name,
             "secretUID": secret["metadata"]["uid"],
             "cluster": self.cluster.name,
@@ -352,12 +404,8 @@ class UserSync:
             reason, message = Reason.NOT_ALLOWED, refusal
         elif problem := quota_problem(self.user, self.cluster):
             reason, message = problem
-        elif notes.pending:
-            reason = Reason.ROTATING_PASSWORD
-            message = (
-                f"{user} keeps the old password until {to_timestamp(notes.pending_until_s)}; until then, the "
-                f"Secret names {spec.identity.stand_ins[notes.turn]}, which has the new one"
-            )
+        elif login.is_rotating:
+            reason, message = Reason.ROTATING_PASSWORD, rotation_message(spec, login)
         elif reset_at and now_s - from_timestamp(reset_at) < _SHOW_DRIFT_S:
             reason = Reason.PASSWORD_DRIFT_CORRECTED
             message = (
@@ -372,6 +420,18 @@ class UserSync:
                 f" for KVCluster {self.cluster.name}, until {spec.identity.cluster} is created or promoted"
             )
             message += f", with a grant for {grant.namespace}" if grant else ""
+        rotation = None
+        if login.is_rotating or has_rotated(self.user):
+            lasting = lasting_credentials(spec)
+            rotation = login.is_rotating, self._rotation_state(status, login) + lasting
+            message += lasting
         message += prefix_advice(spec, fields.get("prefix")) + restart_advice(fields)
-        await write_status(self.tools, self.user, reason, message, fields)
+        await write_status(self.tools, self.user, reason, message, fields, rotation=rotation)
         return reason
+
+    def _rotation_state(self, status: AuthStatus, login: Login) -> str:
+        if login.is_rotating:
+            return rotation_message(self.spec, login)
+        if not status.is_enabled:
+            return f"old credentials still work, because KVCluster {self.cluster.name} lets anybody in"
+        return "the last rotation is over"

@@ -31,7 +31,12 @@ def certificate_user_in(values: Mapping[str, bytes], identity: Identity) -> str:
 
 
 async def user_tls(
-    sources: SecretReader, spec: UserSpec, old_values: Mapping[str, bytes], *, can_add_user: bool = True
+    sources: SecretReader,
+    spec: UserSpec,
+    old_values: Mapping[str, bytes],
+    seed: str,
+    *,
+    can_add_user: bool = True,
 ) -> UserTls:
     """The Secret's TLS values. A certificate in ``old_values`` is kept until renewal is due.
 
@@ -95,7 +100,7 @@ async def user_tls(
         # access to more than this cluster, which needs the consent of the Secret's owner.
         sources.require_consent(ca_secret)
     name = certificate_user_in(old_values, spec.identity)
-    name = name or spec.identity.certificate_user(sources.kvuser["metadata"]["uid"])
+    name = name or spec.identity.certificate_user(sources.kvuser["metadata"]["uid"] + seed)
     if spec.is_certificate_anonymous:
         name = ""
     elif facts is not None and facts.common_name == user and not can_add_user:

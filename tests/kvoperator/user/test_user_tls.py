@@ -109,13 +109,11 @@ async def test_a_deleted_users_certificate_stays_useless_when_the_name_returns(
     assert world.accounts.roles.keys() == {"root"}
 
 
-@pytest.mark.parametrize("lost", [USERS, SECRETS], ids=["user-is-restored", "secret-is-deleted"])
-async def test_a_certificate_goes_on_working_while_its_user_or_its_secret_stays(lost) -> None:
+async def test_a_certificate_goes_on_working_for_a_user_that_is_restored_with_its_secret() -> None:
     world = await with_user(login="Certificate")
     name, revision = certificate_name(world), world.accounts.revision
-    remove(world, lost, keeps_dependents=True)
-    if lost is USERS:
-        add_user(world, login="Certificate")
+    remove(world, USERS, keeps_dependents=True)
+    add_user(world, login="Certificate")
     await turns(world, 3, seconds=10)
     assert (user_condition(world)["reason"], certificate_name(world)) == ("AllGood", name)
     assert world.accounts.revision == revision

@@ -106,7 +106,8 @@ async def test_a_changed_secret_takes_effect_without_a_change_to_the_resource(wo
         await turns(world, 1, seconds=10)
         seen.append(read_secret(world, "shop"))
         assert all(works(world, one) for one in seen[-12:])
-    assert (seen[-1]["username"], seen[-1]["password"]) == ("shop", "second")
+    assert (seen[-1]["username"], seen[-1]["password"]) == ("shop+next2", "second")
+    assert world.accounts.accepts("shop", "second")
     assert not world.accounts.accepts("shop", "first")
 
 
@@ -136,7 +137,7 @@ async def test_a_password_that_is_taken_back_gets_its_grace_too(world: World) ->
     await turns(world, 14, seconds=10)
     assert all(works(world, one) for one in (original, held, read_secret(world, "shop")))
     await turns(world, 4, seconds=10)
-    assert (read_secret(world, "shop"), works(world, original), works(world, held)) == (original, True, False)
+    assert [works(world, one) for one in (read_secret(world, "shop"), original, held)] == [True, True, False]
 
 
 async def test_the_status_names_the_pods_that_are_older_than_the_credentials(world: World) -> None:
