@@ -1,43 +1,16 @@
-"""Finds out what the user may read, and lists users and roles."""
+"""Lists users and roles."""
 
 from collections.abc import Sequence
 
-from kvclient.errors import KvClientError, PermissionDeniedError
-from kvclient.keys import KeyRange, everything, prefix_end
+from kvclient.errors import PermissionDeniedError
+from kvclient.keys import prefix_end
 from kvnode.pb import auth_pb2
 
 from kvtools.console.messages import Answers, Json, to_wire
-from kvtools.console.store import NO_END, Store, merged, overlap
+from kvtools.console.permissions import is_auth_enabled, present_user
+from kvtools.console.store import NO_END, Store
 
-__all__ = ["access", "learn_permissions"]
-
-
-async def _is_enabled(store: Store) -> bool:
-    try:
-        return (await store.client.auth.status()).enabled
-    except PermissionDeniedError:
-        return True
-
-
-async def learn_permissions(store: Store) -> None:
-    """Set ``store.readable`` and ``writable`` from the user's own roles, which every user may read."""
-    if not store.user:
-        return
-    readable = writable = [everything()]
-    try:
-        if await _is_enabled(store):
-            roles = (await store.client.auth.user(store.user)).roles
-            if "root" not in roles:
-                granted = [perm for role in roles for perm in (await store.client.auth.role(role)).perm]
-                readable, writable = (
-                    merged(
-                        [KeyRange(perm.key, perm.range_end) for perm in granted if perm.permType != excluded]
-                    )
-                    for excluded in (auth_pb2.Permission.WRITE, auth_pb2.Permission.READ)
-                )
-    except KvClientError:
-        return  # The next read fails too, and the page shows why.
-    store.readable, store.writable = readable, overlap(readable, writable)
+__all__ = ["access"]
 
 
 def _permission(granted: auth_pb2.Permission) -> Json:
@@ -61,13 +34,13 @@ async def access(store: Store) -> Answers:
         role_names = list((await auth.roles()).roles)
         is_own = False
     except PermissionDeniedError:
-        if not store.user:
+        if not (user := present_user(store)):
             raise
-        names = [store.user]
-        role_names = list((await auth.user(store.user)).roles)
+        names = [user]
+        role_names = list((await auth.user(user)).roles)
         is_own = True
     yield {
-        "is_enabled": await _is_enabled(store),
+        "is_enabled": await is_auth_enabled(store),
         "is_own": is_own,
         "users": [{"name": name, "roles": list((await auth.user(name)).roles)} for name in names],
         "roles": [

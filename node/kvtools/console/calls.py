@@ -17,11 +17,12 @@ from functools import partial
 from typing import Any, Final
 
 from aiohttp import WSCloseCode, WSMsgType, web
-from kvclient.errors import CompactedError, KvClientError
+from kvclient.errors import CompactedError, KvClientError, PermissionDeniedError
 
 from kvtools.console import access, drafts, edits, exports, leases, load, records, scans, tree
 from kvtools.console.messages import Answers, Json, RefusedError, exact, from_wire, to_wire
 from kvtools.console.monitor import Monitor
+from kvtools.console.permissions import Permissions
 from kvtools.console.store import Store
 
 __all__ = ["Calls"]
@@ -30,17 +31,30 @@ logger = logging.getLogger(__name__)
 
 _READS: Final[tuple[Callable[..., Answers], ...]] = (
     *(tree.folder, tree.changes, scans.search, scans.usage, load.load, exports.export),
-    *(records.record, records.value, records.raw, records.history, records.difference),
+    *(records.record, records.value, records.raw, records.history, records.earlier_deletion),
+    records.difference,
     *(leases.leases, leases.time_left, leases.locks, access.access),
     *(edits.count_keys, drafts.check, drafts.review),
 )
 _WRITES: Final[tuple[Callable[..., Answers], ...]] = (edits.put, edits.delete, edits.copy, edits.set_ttl)
+#: How long a refused call waits for the user's present permissions.
+_REFRESH_S: Final = 10.0
+_TOO_LARGE: Final = "etcdserver: request is too large"
 
 
 class Calls:
     """Runs the calls of all pages."""
 
-    def __init__(self, store: Store, monitor: Monitor, *, can_write: bool, cluster_name: str = "") -> None:
+    def __init__(
+        self,
+        store: Store,
+        monitor: Monitor,
+        permissions: Permissions,
+        *,
+        can_write: bool,
+        cluster_name: str = "",
+    ) -> None:
+        self._permissions = permissions
         self._cluster_name = cluster_name or _default_name(store.client.endpoints)
         self._store = store
         self._can_write = can_write
@@ -75,12 +89,13 @@ class Calls:
 
     async def _hello(self) -> Answers:
         store = self._store
-        await access.learn_permissions(store)
+        await self._permissions.require()
         writable = store.writable if self._can_write else ()
         yield {
             "user": store.user,
             "can_write": bool(writable),
             "is_confined": not store.sees_all(b""),
+            "readable": [(to_wire(keys.key), to_wire(keys.range_end)) for keys in store.readable],
             "writable": [(to_wire(keys.key), to_wire(keys.range_end)) for keys in writable],
         }
 
@@ -91,7 +106,7 @@ class Calls:
     async def _answer(self, socket: web.WebSocketResponse, request: Json) -> None:
         last: Json = {"end": True}
         try:
-            async with aclosing(self._start(str(request["call"]), request.get("args", {}))) as answers:
+            async with aclosing(self._run(str(request["call"]), request.get("args", {}))) as answers:
                 async for answer in answers:
                     await socket.send_json({"id": request["id"], "answer": exact(answer)})
         except ConnectionError:
@@ -101,18 +116,36 @@ class Calls:
         except CompactedError:
             last = {"error": "this revision was compacted in the meantime, so the cluster no longer has it"}
         except KvClientError as error:
-            last = {"error": error.text, "is_maybe_applied": error.is_maybe_applied}
+            last = {"error": _explained(error), "is_maybe_applied": error.is_maybe_applied}
         except Exception as error:
             logger.exception("the call %s failed", request["call"])
             last = {"error": f"the console failed: {error!r}"}
         with suppress(ConnectionError):
             await socket.send_json({"id": request["id"], **last})
 
+    async def _run(self, name: str, arguments: Any) -> Answers:
+        """Yield a call's answers.  A read is repeated if it was refused for outdated permissions."""
+        store, has_answered = self._store, False
+        while True:
+            assumed = store.user, list(store.readable)
+            try:
+                async with aclosing(self._start(name, arguments)) as answers:
+                    async for answer in answers:
+                        has_answered = True
+                        yield answer
+                return
+            except PermissionDeniedError:
+                await self._permissions.refresh(_REFRESH_S)
+                # The page adds up the answers of other calls, but `changes` begins by reporting a gap.
+                may_repeat = name == tree.changes.__name__ or not (has_answered or _is_write(name))
+                if not may_repeat or (store.user, list(store.readable)) == assumed:
+                    raise
+
     def _start(self, name: str, arguments: Any) -> Answers:
         call = self._table.get(name)
         if call is None:
             raise RefusedError(f"there is no call {name!r}")
-        if not self._can_write and name in (write.__name__ for write in _WRITES):
+        if not self._can_write and _is_write(name):
             raise RefusedError("the console is read-only; start it with --write")
         signature = inspect.signature(call)
         try:
@@ -122,6 +155,20 @@ class Calls:
         return call(
             **{argument: _checked(signature.parameters[argument], value) for argument, value in given.items()}
         )
+
+
+def _is_write(name: str) -> bool:
+    return any(write.__name__ == name for write in _WRITES)
+
+
+def _explained(error: KvClientError) -> str:
+    if error.text == _TOO_LARGE:  # Members don't tell their limit.
+        return (
+            f"{error.text}. A key and its value may have 1.5 MiB, unless the members have another"
+            " --max-request-bytes (in a KVCluster, config.maxRequestSize)"
+        )
+    is_advised = isinstance(error, PermissionDeniedError) and error.advice
+    return f"{error.text}. {error.advice}" if is_advised else error.text
 
 
 def _default_name(endpoints: Sequence[str]) -> str:

@@ -14,7 +14,7 @@ from kvtools.console.messages import Answers, Json, RefusedError, hex_id
 from kvtools.console.store import Store
 from kvtools.console.values import View, as_plain_text, is_secret, show
 
-__all__ = ["difference", "history", "raw", "record", "value"]
+__all__ = ["difference", "earlier_deletion", "history", "raw", "record", "value"]
 
 _HISTORY_PAGE: Final = 25
 _REPORT_EVERY_S: Final = 0.3
@@ -164,6 +164,29 @@ async def history(store: Store, key: bytes, revision: int = 0) -> Answers:
     if store.has_quorum:
         await _add_times(store, versions)
     yield {"versions": versions, "end": end}
+
+
+async def earlier_deletion(store: Store, key: bytes, created: int) -> Answers:
+    """Answer with the revision of the key's last deletion before ``created``; 0 if the cluster has none.
+
+    The watch includes puts, because only the event at ``created`` shows that it has come far enough.
+    """
+    start, deleted = 1, 0
+    while start < created:
+        try:
+            async with store.client.watch(key, start_revision=start, require_leader=False) as past:
+                async for batch in past:
+                    for event in batch.events:
+                        if event.kv.mod_revision >= created:
+                            yield {"revision": deleted}
+                            return
+                        # The versions before a deletion at the compact revision are gone.
+                        if event.type == kv_pb2.Event.DELETE and event.kv.mod_revision > start:
+                            deleted = event.kv.mod_revision
+            break
+        except CompactedError as error:
+            start, deleted = max(error.compact_revision or 0, start + 1), 0
+    yield {"revision": 0}
 
 
 async def _add_times(store: Store, versions: list[Json]) -> None:

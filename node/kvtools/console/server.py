@@ -15,6 +15,7 @@ from kvclient._services.client import Client
 from kvtools.console.calls import Calls
 from kvtools.console.metrics import Fetch
 from kvtools.console.monitor import Monitor
+from kvtools.console.permissions import Permissions
 from kvtools.console.store import Store
 
 __all__ = ["serve"]
@@ -35,6 +36,7 @@ _HEADERS: Final = {
 }
 # Enough for a value of 10 MiB in hex.
 _MAX_MESSAGE_BYTES: Final = 32 << 20
+_FIRST_PERMISSIONS_S: Final = 5.0
 
 
 class _Site:
@@ -136,20 +138,25 @@ async def serve(
     Args:
         host: The name under which the user has asked for the listener.
         fetch: Reads the members' metrics.
-        user: The name in the client's credentials or certificate, if it has one.
+        user: The name to show until the client has logged in.
         announce: Gets the page's address, with its token, once it is served.
         cluster_name: The name in the page's header.  By default, it is an endpoint.
     """
     store = Store(client, user)
     monitor = Monitor(store, fetch)
     address, port = listener.getsockname()[:2]
-    site = _Site(Calls(store, monitor, can_write=can_write, cluster_name=cluster_name), host, address)
+    permissions = Permissions(store)
+    calls = Calls(store, monitor, permissions, can_write=can_write, cluster_name=cluster_name)
+    site = _Site(calls, host, address)
     runner = web.AppRunner(site.application(), access_log=None, shutdown_timeout=1)
     await runner.setup()
     try:
+        # The quorum may be gone by the time that somebody opens a page.
+        await permissions.refresh(_FIRST_PERMISSIONS_S)
         await web.SockSite(runner, listener).start()
         url_host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, host)
         announce(f"http://{f'[{url_host}]' if ':' in url_host else url_host}:{port}/?token={site.token}")
         await monitor.run()
     finally:
         await runner.cleanup()
+        permissions.close()

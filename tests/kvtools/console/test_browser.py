@@ -171,6 +171,21 @@ def test_history_shows_differences_and_outlives_a_deletion(page: Page, kv: Clien
     expect(region(page, "Value")).to_contain_text('"size": 1')
 
 
+def test_history_leads_to_the_versions_before_a_deletion(page: Page, kv: Client) -> None:
+    for value in "first", "edited":
+        kv.put("reborn", value)
+    kv.delete("reborn")
+    kv.put("reborn", "again")
+    go(page, "key", "reborn")
+    page.get_by_text("History", exact=True).click()
+    versions = page.get_by_role("group", name="Versions")
+    expect(versions).to_contain_text("created again here, after its deletion")
+    button(page, "Versions before the deletion").click()
+    expect(versions).to_contain_text("Version 2")
+    expect(versions).to_contain_text("The key was created here")
+    expect(region(page, "Details")).to_contain_text("edited")
+
+
 def test_an_edit_shows_a_conflict_and_keeps_the_lease(page: Page, kv: Client) -> None:
     kv.put("edited", "first", ttl_s=3600)
     lease_id = kv.get("edited").lease_id

@@ -27,6 +27,7 @@ from kvtools.console import access, edits, exports, leases, records, scans, tree
 from kvtools.console import store as store_module
 from kvtools.console.members import Members, health
 from kvtools.console.messages import Answers, Json, RefusedError, from_wire
+from kvtools.console.permissions import learn_permissions
 from kvtools.console.store import Store, merged
 
 PATIENT = {"timeout_s": DEADLINE_S, "dial_timeout_s": DEADLINE_S}
@@ -332,7 +333,7 @@ async def test_a_user_with_a_small_permission_sees_just_that(
             Client(cluster.endpoints, credentials=Credentials("ann", "password"), **PATIENT) as client,
         ):
             store = Store(client, "ann")
-            await access.learn_permissions(store)
+            await learn_permissions(store)
             assert await listed(store, b"") == [(b"/", True, 2), (b"one", False, 1)]
             await root.auth.change_password("ann", "password")  # Her token is now invalid.
             async with aclosing(tree.changes(store)) as changes:

@@ -97,6 +97,7 @@ async def test_the_console_works_as_its_user_over_tls(tmp_path: Path, login: str
         with running_console(cluster.endpoints, *options) as console:
             assert await console.call("hello") == [
                 {"user": "ann", "can_write": False, "is_confined": True, "writable": []}
+                | {"readable": [["ann", "ann\0"]]}
             ]
             assert [row["key"] for row in (await console.call("folder", key=""))[0]["rows"]] == ["ann"]
             # The rate of reads comes from /metrics.

@@ -8,7 +8,7 @@ const running = new Map();
 const listeners = new Set();
 let socket;
 let lastId = 0;
-// `count` grows with each connection, which starts the page's calls again.
+// `count` grows with each connection and each change of permissions, which starts the page's calls again.
 // `writes` grows with each of this page's own writes.
 let connection = { count: 0, isLost: false, writes: 0 };
 
@@ -18,6 +18,8 @@ function announce(changed) {
 }
 
 export const noteWrite = () => announce({ writes: connection.writes + 1 });
+
+export const repeatCalls = () => announce({ count: connection.count + 1 });
 
 export function connect() {
   socket = new WebSocket(`ws://${location.host}/api${location.search}`);

@@ -1,9 +1,9 @@
 // The frame of the page: navigation, the cluster's health, and the view that the address names.
-import { connect, useCall, useConnection } from "./api.js";
+import { connect, repeatCalls, useCall, useConnection } from "./api.js";
 import { link, parseLink } from "./format.js";
 import { Icon } from "./parts/icons.js";
-import { Loading, Notice } from "./parts/states.js";
-import { html, render, useEffect, useLayoutEffect, useState } from "./preact.js";
+import { Failure, Loading, Notice } from "./parts/states.js";
+import { html, render, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
 import { Access } from "./views/access.js";
 import { Keys } from "./views/keys.js";
 import { Leases } from "./views/leases.js";
@@ -12,7 +12,7 @@ import { Locks } from "./views/locks.js";
 import { Overview, withSamples } from "./views/overview.js";
 import { Usage } from "./views/usage.js";
 
-const PERMISSIONS_MS = 10_000;
+const PERMISSIONS_MS = 2000;
 const SECTIONS = [
   { title: "Overview", views: ["overview"], View: Overview },
   { title: "Keys", views: ["keys", "key"], View: Keys },
@@ -27,6 +27,18 @@ function useRoute() {
   const [hash, setHash] = useState(location.hash);
   useLayoutEffect(() => addEventListener("hashchange", () => setHash(location.hash)), []);
   return parseLink(hash);
+}
+
+/** Asks who the user is and what it may do.  All views read their data again if it may read other keys. */
+function useSession() {
+  const call = useCall("hello", {}, { keeps: true, everyMs: PERMISSIONS_MS });
+  const readable = call.data && JSON.stringify(call.data.readable);
+  const seen = useRef();
+  useEffect(() => {
+    if (seen.current && readable && readable !== seen.current) repeatCalls();
+    seen.current = readable ?? seen.current;
+  }, [readable]);
+  return call;
 }
 
 function ThemeSwitch() {
@@ -56,7 +68,8 @@ function hueOf(name) {
 
 function Page({ isLost }) {
   const route = useRoute();
-  const session = useCall("hello", {}, { keeps: true, everyMs: PERMISSIONS_MS }).data;
+  const hello = useSession();
+  const session = hello.data;
   const name = useCall("cluster", {}, { keeps: true }).data?.name ?? "";
   const overview = useCall("overview", {}, { reduce: withSamples }).data;
   const section = SECTIONS.find(({ views }) => views.includes(route.view)) ?? SECTIONS[0];
@@ -97,7 +110,7 @@ function Page({ isLost }) {
         <${Notice} level="warning"><b>${health.title}.</b> What you see here may be out of date. ${health.text}<//>`}
       ${isReady
         ? html`<${section.View} route=${route} session=${session} overview=${overview} />`
-        : html`<${Loading} />`}
+        : html`<${Failure} call=${hello} />${!hello.error && html`<${Loading} />`}`}
     </main>`;
 }
 

@@ -14,8 +14,12 @@ export const mayWrite = (session, key) => session.writable.some(([first, end]) =
 export const mayWriteSome = (session, folder) =>
   session.writable.some(([first, end]) => isBefore(folder, end) && isBefore(first, prefixEnd(folder)));
 
-export const mayWriteAll = (session, folder) =>
-  session.writable.some(([first, end]) => first <= folder && (end === NO_END || !isBefore(end, prefixEnd(folder))));
+const covers = (ranges, folder) =>
+  ranges.some(([first, end]) => (first <= folder || first === "\x00") && (end === NO_END || !isBefore(end, prefixEnd(folder))));
+
+export const mayReadAll = (session, folder) => covers(session.readable, folder);
+
+export const mayWriteAll = (session, folder) => covers(session.writable, folder);
 
 /** How a new key in this folder begins: with the user's own prefix, if the folder lies above it. */
 export const newKeyIn = (session, folder) =>

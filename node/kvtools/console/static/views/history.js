@@ -1,6 +1,6 @@
 // The versions of a key, and what changed between two of them.
 import { useCall } from "../api.js";
-import { dateAndClock, number, size } from "../format.js";
+import { dateAndClock, number, plus, size } from "../format.js";
 import { Difference } from "../parts/code.js";
 import { Choice } from "../parts/controls.js";
 import { Empty, Result } from "../parts/states.js";
@@ -35,6 +35,15 @@ function Version({ older, action, ...shared }) {
     ${tab === "changes" ? html`<${Changes} key=${shared.reveals} ...${shared} old=${old} />` : html`<${Value} ...${shared} />`}`;
 }
 
+/** The end of the list.  A key that was deleted and created again has further versions. */
+function Creation({ name, created, onEarlier }) {
+  const deleted = useCall("earlier_deletion", { key: name, created }).data?.revision;
+  if (!deleted) return html`<p class="total">${ENDS.created}</p>`;
+  return html`
+    <p class="total">The key was created again here, after its deletion at revision ${number(deleted)}.</p>
+    <button class="action" onClick=${() => onEarlier(plus(deleted, -1))}>Versions before the deletion</button>`;
+}
+
 export function History({ revision, ...shared }) {
   // The list follows the key until the user chooses an older version.
   const [pinned, setPinned] = useState(null);
@@ -60,7 +69,9 @@ export function History({ revision, ...shared }) {
             </button>`)}
           ${end === "more"
             ? html`<button class="action" onClick=${() => setPinned({ from: revisions.at(-1) })}>Older versions</button>`
-            : html`<p class="total">${ENDS[end]}</p>`}
+            : end === "created"
+              ? html`<${Creation} name=${shared.name} created=${revisions.at(-1)} onEarlier=${(older) => setPinned({ from: older })} />`
+              : html`<p class="total">${ENDS[end]}</p>`}
         </div>
         <div class="version">
           <${Version} ...${shared} revision=${chosen} older=${revisions.slice(revisions.indexOf(chosen) + 1)} />

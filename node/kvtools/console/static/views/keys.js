@@ -3,7 +3,7 @@ import { useCall, useConnection } from "../api.js";
 import { foldersOf, link, number } from "../format.js";
 import { Checkbox, KeyLink, Path } from "../parts/controls.js";
 import { Empty, Failure, Loading } from "../parts/states.js";
-import { mayWriteAll, mayWriteSome, newKeyIn } from "../permissions.js";
+import { mayReadAll, mayWriteAll, mayWriteSome, newKeyIn } from "../permissions.js";
 import { html, useState } from "../preact.js";
 import { DeleteDialog } from "./actions.js";
 import { DraftNotice, EditDialog } from "./editor.js";
@@ -34,7 +34,7 @@ function FolderPane({ folder, live, isLive, session }) {
       <h2>${folder ? html`<${Path} name=${folder} view="keys" />` : session.is_confined ? "Your keys" : "All keys"}</h2>
       <span class="tools">
         <a class="button" href=${link("usage", folder)}>What fills it?</a>
-        <button onClick=${() => setDialog("export")}>Export…</button>
+        ${mayReadAll(session, folder) && html`<button onClick=${() => setDialog("export")}>Export…</button>`}
         ${mayWriteSome(session, folder) && html`<button onClick=${() => setDialog("new")}>New key</button>`}
         ${folder && mayWriteAll(session, folder) && html`<button class="danger" onClick=${() => setDialog("delete")}>Delete…</button>`}
       </span>
