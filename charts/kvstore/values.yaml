@@ -37,7 +37,8 @@ backup: {}
 #  retention: {days: 14}
 #  target: {s3: {bucket: backups, credentialsSecretName: backup}}
 
-# Any other field of the KVCluster's spec, such as {tls: {managed: true}}. It overrides the other values.
+# Any other field of the KVCluster's spec. It overrides the other values.
+# A new cluster with authentication gets TLS, unless you set {tls: {managed: false}}.
 spec: {}
 
 # By default, `helm uninstall` stops the members and keeps their volumes. If true, the cluster and its users keep running.

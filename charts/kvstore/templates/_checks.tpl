@@ -3,7 +3,7 @@
 {{- $values := .Values | toJson | fromJson -}}
 {{- $spec := include "kvstore.spec" . | fromYaml -}}
 {{- $rbac := $values.auth.rbac -}}
-{{- $hasTls := hasPrefix "https" (include "kvstore.endpoint" .) -}}
+{{- $hasTls := eq (include "kvstore.scheme" .) "https" -}}
 {{- $hasAffinity := dig "podTemplate" "spec" "affinity" nil $spec -}}
 {{- range list
   (list "auth.client.secureTransport" $hasTls "Set spec.tls, for example to {managed: true}")

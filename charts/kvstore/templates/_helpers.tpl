@@ -13,9 +13,18 @@ Parent charts may call kvstore.fullname, kvstore.endpoint and kvstore.rootSecret
 {{- $name -}}
 {{- end -}}
 
+{{/* http or https. It is empty if the values leave TLS to the operator. */}}
+{{- define "kvstore.scheme" -}}
+{{- with (include "kvstore.spec" . | fromYaml).tls -}}
+{{- ternary "https" "http" (not (empty (or .managed .issuerRef .client))) -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "kvstore.endpoint" -}}
-{{- $tls := (include "kvstore.spec" . | fromYaml).tls | default dict -}}
-{{- $scheme := ternary "https" "http" (not (empty (or $tls.managed $tls.issuerRef $tls.client))) -}}
+{{- $scheme := include "kvstore.scheme" . -}}
+{{- if not $scheme -}}
+{{- fail "kvstore.endpoint can't tell whether the cluster has TLS. Set the value spec.tls.managed: true for a new release, or false to keep an existing release without TLS" -}}
+{{- end -}}
 {{- printf "%s://%s.%s.svc:2379" $scheme (include "kvstore.fullname" .) .Release.Namespace -}}
 {{- end -}}
 

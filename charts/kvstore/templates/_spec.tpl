@@ -8,8 +8,7 @@
   {{- $_ := set $storage "storageClassName" (ternary "" . (eq . "-")) -}}
 {{- end -}}
 
-{{- /* The operator would turn on what is left out, and Bitnami's clients don't expect that. */ -}}
-{{- $tls := ternary (dict) (dict "managed" false) (not (empty $values.spec.tls)) -}}
+{{- /* The operator would turn on a login that is left out. */ -}}
 {{- $auth := dict "managed" false -}}
 {{- if include "kvstore.hasAuth" . -}}
   {{- $_ := set $auth "managed" true -}}
@@ -33,7 +32,6 @@
   "readers" $values.readers
   "antiAffinity" (ternary "Required" "" (eq (toString $values.podAntiAffinityPreset) "hard"))
   "storage" $storage
-  "tls" $tls
   "auth" $auth
   "backup" $values.backup
   "commonMetadata" $values.commonMetadata
@@ -48,7 +46,20 @@
 {{- if and $spec.config (dig "config" "autoCompaction" nil $values.spec) -}}
   {{- $_ := unset $spec.config "autoCompaction" -}}
 {{- end -}}
-{{- tpl (mergeOverwrite $spec (deepCopy $values.spec) | toYaml) . -}}
+{{- $spec = mergeOverwrite $spec (deepCopy $values.spec) -}}
+
+{{- /*
+With a login, TLS is left to the operator, which gives it to a new cluster and leaves an existing one as it is. The chart can't
+tell them apart: to `helm template`, every release is new.
+*/ -}}
+{{- if not $spec.tls -}}
+  {{- $_ := unset $spec "tls" -}}
+  {{- $switches := list (get ($values.auth.client | default dict) "secureTransport") (get ($values.auth.tls | default dict) "enabled") -}}
+  {{- if or (has false $switches) (not (or $spec.auth.managed $spec.auth.secretName)) -}}
+    {{- $_ := set $spec "tls" (dict "managed" false) -}}
+  {{- end -}}
+{{- end -}}
+{{- tpl (toYaml $spec) . -}}
 {{- end -}}
 
 {{/* A map without its empty entries, as YAML. */}}

@@ -6,10 +6,14 @@ from pathlib import Path
 import pytest
 import yaml
 from kvnode import __version__
+from kvoperator.clients.kube import CLUSTERS
 from kvoperator.model.spec import parse_cluster_spec
 from kvtest.documents import ROOT
 from kvtest.helm import CHARTS, guide_blocks, make_parent, needs_helm, one, template
+from kvtest.operator.accounts import add_user, read_secret
+from kvtest.operator.mistakes import pod_uids, the_cluster, turns
 from kvtest.operator.specs import OPEN
+from kvtest.operator.world import World
 
 pytestmark = needs_helm
 CHART = CHARTS / "kvstore"
@@ -120,6 +124,49 @@ def test_values_for_bitnamis_chart_keep_their_meaning(values: dict, config: dict
     assert one(objects, "Calls")["endpoint"] == "http://release-etcd.system.svc:2379"
     basics = {"replicas": 3, "storage": {"size": "10Gi"}, "service": {"type": "ClusterIP"}}
     assert spec_of(objects) == {**basics, **OPEN, "config": config}
+
+
+NO_TLS = {"managed": False}
+
+
+@pytest.mark.parametrize(
+    ("values", "tls"),
+    [
+        ({}, None),
+        ({"auth": {"rbac": {"create": False}}, "spec": {"auth": {"secretName": "mine"}}}, None),
+        ({"spec": {"tls": NO_TLS}}, NO_TLS),
+        ({"auth": {"client": {"secureTransport": False}}}, NO_TLS),
+        ({"auth": {"tls": {"enabled": False}}}, NO_TLS),
+        ({"auth": {"rbac": {"create": False}}}, NO_TLS),
+    ],
+    ids=str,
+)
+def test_with_a_login_tls_is_left_to_the_operator_unless_the_values_say_no(values: dict, tls) -> None:
+    assert spec_of(template(CHART, values)).get("tls") == tls
+
+
+async def test_the_defaults_give_a_new_cluster_tls_and_restart_no_existing_one() -> None:
+    spec = spec_of(template(CHART, {}))
+    protection = {section: spec[section] for section in ("auth", "tls") if section in spec}
+    for is_new in True, False:
+        world = World(1, replicas=1, spec=protection | {"tls": NO_TLS})
+        if not is_new:
+            await world.settle()
+        pods = pod_uids(world)
+        world.kube.update(CLUSTERS, the_cluster(world), lambda live: live["spec"].pop("tls"))
+        await world.settle()
+        add_user(world)
+        await turns(world, 3)
+        assert read_secret(world, "shop")["endpoints"].startswith("https:" if is_new else "http:")
+        assert is_new or pod_uids(world) == pods
+
+
+def test_a_parent_gets_no_guess_for_the_endpoint(tmp_path: Path) -> None:
+    parent = make_parent(tmp_path, {"etcd": {"enabled": True}}, calls=CALLS)
+    with pytest.raises(ValueError, match=r"Set the value spec\.tls\.managed"):
+        template(parent, {})
+    for_bitnami = yaml.safe_load(guide_blocks("chart-for-a-cluster.md")[2])
+    assert one(template(parent, for_bitnami), "Calls")["endpoint"].startswith("http://")
 
 
 def test_a_cluster_can_follow_the_old_etcd_and_have_backups() -> None:
