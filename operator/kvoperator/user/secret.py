@@ -134,8 +134,8 @@ def user_secret(
     for variable, name in _FILES.items():
         if name in values:
             content[variable] = f"{spec.mount_path}/{spec.keys[name]}".encode()
-    content.setdefault("host", values["endpoints"].rpartition(b"/")[2].partition(b":")[0])
-    content.setdefault("port", b"%d" % names.CLIENT_PORT)
+    content.setdefault("KVCLUSTER_HOST", values["endpoints"].rpartition(b"/")[2].partition(b":")[0])
+    content.setdefault("KVCLUSTER_PORT", b"%d" % names.CLIENT_PORT)
     for entry, prefix in prefixes_of(user, spec, live).items():
         content.setdefault(entry, prefix.encode())
     written = {name: value for name, value in asdict(notes).items() if value or name not in _OPTIONAL_NOTES}

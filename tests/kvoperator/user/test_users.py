@@ -54,8 +54,8 @@ async def test_a_new_cluster_has_no_service_before_authentication_is_on() -> Non
     assert secret == {
         "KVCLUSTER_PREFIX": "/shop/",
         "endpoints": "http://demo.apps.svc:2379",
-        "host": "demo.apps.svc",
-        "port": "2379",
+        "KVCLUSTER_HOST": "demo.apps.svc",
+        "KVCLUSTER_PORT": "2379",
         "username": "shop",
         "password": secret["password"],
         "ETCDCTL_ENDPOINTS": "http://demo.apps.svc:2379",
@@ -206,8 +206,8 @@ async def test_renamed_keys_keep_the_password(world: World) -> None:
     secret = read_secret(world, "shop")
     assert secret["pass"] == password
     assert secret.keys() == {
-        "host",
-        "port",
+        "KVCLUSTER_HOST",
+        "KVCLUSTER_PORT",
         "pass",
         "urls",
         "username",
@@ -385,6 +385,13 @@ async def test_a_prefix_alone_permits_its_keys_and_no_others(world: World, spec,
 
 
 async def test_a_renamed_key_is_not_overwritten_by_the_host(world: World) -> None:
-    change_user(world, secret={"keys": {"endpoints": "host"}})
+    change_user(world, secret={"keys": {"endpoints": "KVCLUSTER_HOST"}})
     await turns(world, 2)
-    assert read_secret(world, "shop")["host"] == "http://demo.apps.svc:2379"
+    assert read_secret(world, "shop")["KVCLUSTER_HOST"] == "http://demo.apps.svc:2379"
+
+
+async def test_the_host_and_port_of_the_last_release_leave_the_secret(world: World) -> None:
+    before = read_secret(world, "shop")
+    set_secret(world, "shop", {"host": "demo.apps.svc", "port": "2379"})
+    await turns(world, 2)
+    assert read_secret(world, "shop") == before
