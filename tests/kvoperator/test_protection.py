@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from kvoperator.clients.kube import CLAIMS, CLUSTERS, PODS, SECRETS, SERVICES, STATEFUL_SETS
+from kvoperator.clients.kube import CLAIMS, CLUSTERS, EVENTS, PODS, SECRETS, SERVICES, STATEFUL_SETS
 from kvoperator.model import names
 from kvoperator.model.restore import ACCESS, Access
 from kvoperator.model.users import AWAITS_LOGIN_VARIABLE
@@ -11,6 +11,9 @@ from kvtest.operator import advice
 from kvtest.operator.accounts import set_secret
 from kvtest.operator.mistakes import annotate, pod_uids, settled, the_cluster, turns
 from kvtest.operator.restores import RestoringWorld
+from kvtest.operator.site import Site
+from kvtest.operator.specs import OPEN
+from kvtest.operator.status_command import plugin_facts
 from kvtest.operator.world import NAME, NAMESPACE, World
 
 MANAGED = {"managed": True}
@@ -80,6 +83,21 @@ async def test_a_running_open_cluster_stays_open_until_its_owner_chooses(choice,
     await world.settle()
     assert world.condition("Ready")["reason"] == "AllGood"
     assert (schemes(world), world.accounts.is_enabled) == ({scheme}, scheme == "https")
+
+
+async def test_an_open_cluster_gets_one_warning_and_is_a_problem_in_the_plugin():
+    world = Site(1, replicas=3, spec=OPEN)
+    await world.settle()
+    leave_out(world, "tls", "auth")
+    await turns(world, 5)
+    world.kube.mark_deleted(PODS, world.kube.find(PODS, NAMESPACE, f"{NAME}-1"))
+    await turns(world, 30)
+    world.restart_operator()
+    await turns(world, 5, seconds=60)
+    events = [one for one in world.kube.all(EVENTS, NAMESPACE) if one["reason"] == "Open"]
+    assert [one["type"] for one in events] == ["Warning"]
+    (problem,) = plugin_facts(world)["problems"]
+    assert (problem["reason"], len(problem["remedies"])) == ("Open", 2)
 
 
 async def test_client_certificates_alone_are_not_open():

@@ -38,6 +38,13 @@ class EventRecorder:
         self._reporter = reporter
         self.refusals: dict[str, str] = {}
         """By namespace: why the last Event was refused. Kubernetes' own Events may be refused too."""
+        self._posted_once: set[tuple[str, str]] = set()
+
+    async def post_once(self, about: Mapping[str, Any], event: Event) -> None:
+        """For a lasting state that the status shows only at times. The operator forgets at its restart."""
+        if (key := (about["metadata"]["uid"], event.reason)) not in self._posted_once:
+            self._posted_once.add(key)
+            await self.post(about, event)
 
     async def post(self, about: Mapping[str, Any], event: Event) -> None:
         metadata = about["metadata"]

@@ -61,6 +61,8 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
             f"the cluster has the restored data, at revision {status.sections['restore'].get('revision')}"
         )
         await tools.events.post(cluster, Event(reason="Restored", message=message))
+    if warning := _open_warning(before, status):
+        await tools.events.post_once(cluster, warning)
     if status.why_empty:
         message = f"autoRestore has restored nothing: {status.why_empty}"
         await tools.events.post(cluster, Event(reason="NoArchiveFound", message=message))
@@ -116,6 +118,18 @@ def _condition_events(before: dict[str, Any], status: ClusterStatus) -> Iterator
         if needs_event:
             message = f"{condition.type} is {condition.status}: {condition.message}"
             yield Event(reason=condition.reason, message=message, is_warning=is_warning)
+
+
+def _open_warning(before: dict[str, Any], status: ClusterStatus) -> Event | None:
+    """Only Ready tells of an open cluster, and it does so anew after each restart of a member."""
+    known = {(last.reason, last.message) for last in parse_conditions(before.get("conditions") or ())}
+    for one in status.conditions:
+        if (one.type, one.reason) == (ConditionType.READY, Reason.OPEN) and (
+            one.reason,
+            one.message,
+        ) not in known:
+            return Event(reason=one.reason, message=one.message, is_warning=True)
+    return None
 
 
 def _warns(condition: Condition, status: ClusterStatus) -> bool:

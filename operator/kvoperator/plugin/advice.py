@@ -16,6 +16,13 @@ _IGNORED_TYPES: Final = ("Progressing", "Hibernated")
 _NORMAL_REASONS: Final = frozenset({"Hibernated", "Hibernating", "Promoted"})
 _REDUNDANT_REASONS: Final = (Reason.SINGLE_ZONE, Reason.TOO_FEW_VOTERS)
 """Not listed as problems: the line "Survives" covers them, and other conditions explain missing voters."""
+_WARNINGS_OF_READY: Final = (
+    Reason.BACKUP_PENDING,
+    Reason.NOT_CHECKED,
+    Reason.OPEN,
+    Reason.REPLACING_AUTHORITY,
+)
+"""Ready is True, and no other condition reports these as a problem."""
 
 
 class Problem(NamedTuple):
@@ -82,7 +89,7 @@ def _is_bad(condition: Json) -> bool:
     status = condition.get("status")
     if kind in _IGNORED_TYPES or condition.get("reason") in (*_NORMAL_REASONS, *_REDUNDANT_REASONS):
         return False
-    if kind == "Ready" and condition.get("reason") in (Reason.BACKUP_PENDING, Reason.NOT_CHECKED):
+    if kind == "Ready" and condition.get("reason") in _WARNINGS_OF_READY:
         return True
     if kind in _INVERTED_TYPES:
         return status == "True"

@@ -11,9 +11,11 @@ from typing import Final
 
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
+from kvoperator.cluster.plan.remedies import by_deleting, by_patch
 from kvoperator.manifests.credentials import content_of, secret_with
 from kvoperator.manifests.metadata import Manifest, owner_reference
 from kvoperator.model import names
+from kvoperator.model.advice import Diagnosis, advise
 from kvoperator.model.auth import ROOT, login_secret_name, password_problem
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason
 from kvoperator.model.follow import awaits_fill
@@ -190,11 +192,9 @@ def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) 
             drifted = _condition(context, False, Reason.PASSWORD_DRIFTED, message)
             action = SetUpRoot(secrets, logins, is_drift=True)
             return _propose_change(context, action, "resetting the password of root", drifted)
-        message += (
-            ". Somebody has changed it in the cluster, or the data comes from another cluster. Put the "
-            "password that root has now into this Secret"
-        )
-        return _report_problem(context, Reason.PASSWORD_DRIFTED, message)
+        diagnosis = _way_back(context, f"{message}. It was changed in the cluster, or the Secret was lost")
+        kind = ConditionType.AUTHENTICATION_READY
+        return Proposal(conditions=(context.condition(kind, False, *diagnosis),))
     is_in_sync = logins.password == secrets.wanted_password == secrets.applied_password
     if not is_in_sync or secrets.next_password:
         return _propose_change(
@@ -202,6 +202,31 @@ def plan_members(context: Context, secrets: RootSecrets, logins: Logins | None) 
         )
     message = f"authentication is on; the password of root is in Secret {name}"
     return Proposal(conditions=(_condition(context, True, Reason.ENABLED, message),))
+
+
+def _way_back(context: Context, problem: str) -> Diagnosis:
+    """The next step towards a certificate for root, with which the operator resets the password.
+
+    The members refuse the operator, so it can't tell when a restart is safe, and leaves that to a person.
+    """
+    spec, observed, reason = context.spec, context.observed, Reason.PASSWORD_DRIFTED
+    problem += ". If you know the present password, put it there"
+    if spec.tls is None:
+        purpose = "Otherwise add TLS, so that the operator can reset it with a certificate"
+        tls = {"managed": True, "allowPlaintext": True}
+        return advise(reason, problem, by_patch(observed, purpose, {"tls": tls}))
+    template = observed.workload.transport if observed.workload is not None else None
+    if template is not None and template.client.checks_certificate:
+        old = [pod for pod in observed.pods if pod.transport and not pod.transport.client.checks_certificate]
+        if old and all(pod.is_ready and not pod.is_terminating for pod in observed.pods):
+            purpose = "Otherwise restart the next member, so that it accepts the operator's certificate"
+            return advise(reason, problem, by_deleting(observed, purpose, f"pod {old[-1].name}"))
+        if old:
+            return advise(reason, f"{problem}. Otherwise wait until all pods are ready")
+    if spec.tls.managed is not None:
+        return advise(reason, f"{problem}. Otherwise the operator resets it once the members have TLS")
+    advice = "Otherwise name a certificate for root in tls.operator.secretName, with tls.clientAuth: Require"
+    return advise(reason, f"{problem}. {advice}")
 
 
 def plan_following(

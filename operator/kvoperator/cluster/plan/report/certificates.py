@@ -2,11 +2,13 @@
 
 from collections.abc import Iterable
 
+from kvoperator.cluster.plan.decision import Context
+from kvoperator.model.advice import Diagnosis
 from kvoperator.model.conditions import Condition, ConditionStatus, ConditionType, Reason, condition
 from kvoperator.model.inspection import Finding, Inspection
 from kvoperator.model.status import to_timestamp
 
-__all__ = ["certificate_conditions"]
+__all__ = ["certificate_conditions", "replacement_progress"]
 
 
 def certificate_conditions(inspection: Inspection | None, generation: int) -> tuple[Condition, ...]:
@@ -39,3 +41,13 @@ def certificate_conditions(inspection: Inspection | None, generation: int) -> tu
         (finding for finding in inspection.findings if finding.is_about_expiry),
         f"no certificate expires before {to_timestamp(min(inspection.expiries_s.values()))}",
     )
+
+
+def replacement_progress(
+    context: Context, is_progressing: ConditionStatus | bool, features: Iterable[Condition]
+) -> dict[ConditionType, tuple[bool, Diagnosis]]:
+    """Progressing, if only a replacement of the CAs keeps it True. People wait for it to end the old CAs."""
+    replacement = next((one for one in features if one.reason == Reason.REPLACING_AUTHORITY), None)
+    if replacement is None or is_progressing is True or context.spec.is_paused:
+        return {}
+    return {ConditionType.PROGRESSING: (True, Diagnosis(Reason.REPLACING_AUTHORITY, replacement.message))}

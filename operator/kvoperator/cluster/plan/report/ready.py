@@ -145,7 +145,7 @@ def _warnings(context: Context, ranked: Sequence[Condition]) -> Iterator[Diagnos
         is_backup_pending = feature.type == ConditionType.BACKUP_READY and feature.reason == Reason.PENDING
         if is_backup_pending and context.spec.backup:
             yield Diagnosis(Reason.BACKUP_PENDING, feature.message)
-        elif feature.is_problem or feature.reason in _PLATFORM_LIMITS:
+        elif feature.is_problem or feature.reason in (*_PLATFORM_LIMITS, Reason.REPLACING_AUTHORITY):
             yield _diagnosis_of(feature)
 
 

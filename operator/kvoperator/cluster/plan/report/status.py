@@ -13,7 +13,7 @@ from kvoperator.cluster.plan.modes.recover_request import recovery_advice
 from kvoperator.cluster.plan.modes.serving.upgrade import upgrade_conditions
 from kvoperator.cluster.plan.modes.storage.report import storage_ready
 from kvoperator.cluster.plan.report import risk
-from kvoperator.cluster.plan.report.certificates import certificate_conditions
+from kvoperator.cluster.plan.report.certificates import certificate_conditions, replacement_progress
 from kvoperator.cluster.plan.report.health import ConditionState, health_of
 from kvoperator.cluster.plan.report.ready import ready_condition
 from kvoperator.cluster.plan.report.restarts import restarts_section, with_restart_cause
@@ -71,6 +71,7 @@ def report(
         context,
         {
             **health.conditions,
+            **replacement_progress(context, health.conditions[ConditionType.PROGRESSING][0], features),
             ConditionType.READY: ready_condition(context, health, features),
             ConditionType.SPEC_INVALID: (False, Diagnosis(Reason.VALID, "the spec is valid")),
         },
