@@ -6,9 +6,10 @@ password that the members accept now. During a change it also has the new passwo
 still log in if it crashes halfway.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
+from kvoperator.base.namesakes import COLLECTION_POLL_S, awaits_collection, is_left_by_namesake
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
 from kvoperator.cluster.plan.remedies import by_deleting, by_patch
@@ -131,6 +132,12 @@ def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction]
     """What the Secrets need; None if they are in order."""
     name = context.spec.root_secret
     login_name = login_secret_name(context.observed.name)
+    for secret_name, found in (name, secrets.wanted), (login_name, secrets.applied):
+        if is_left_by_namesake(found, "KVCluster", context.observed.name, [context.observed.uid]):
+            waiting = _report_problem(
+                context, Reason.PENDING, awaits_collection(f"Secret {secret_name}", "KVCluster")
+            )
+            return replace(waiting, requeue_after_s=COLLECTION_POLL_S)
     if secrets.applied is not None and not _is_own(context, secrets.applied):
         message = f"Secret {login_name} already exists, and the operator did not create it"
         return _report_problem(context, Reason.NAME_TAKEN, message)

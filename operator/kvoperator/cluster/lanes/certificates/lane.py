@@ -45,7 +45,8 @@ def _states_of(
     return {name: state_of(secret, authority, context) for name, secret in secrets.items() if secret}
 
 
-async def _propose(context: Context, kube: KubeReader) -> Proposal[Write]:
+async def _propose(context: Context, tools: Tools) -> Proposal[Write]:
+    kube = tools.cache
     stored: dict[str, SecretState] = {}
     for group in groups_of(context):
         try:
@@ -53,6 +54,8 @@ async def _propose(context: Context, kube: KubeReader) -> Proposal[Write]:
         except KubeRefusedError:
             if group.is_wanted:  # the cluster can do without a group that only outdated pods use
                 raise
+    if any(state.is_leaving for state in stored.values()):
+        kube.forget_secrets(context.observed.namespace)  # or their deletion would be seen minutes later
     return plan_certificates(context, stored)
 
 
@@ -96,4 +99,6 @@ async def _act(write: Write, context: Context, tools: Tools) -> Sequence[Event]:
     return [Event(reason=reason, message=f"Secret {name}: {write.step}")]
 
 
-LANE: Final[Lane[Write]] = Lane(propose=_propose, act=_act, conditions=(ConditionType.CERTIFICATES_ISSUED,))
+LANE: Final[Lane[Write]] = Lane(
+    propose_live=_propose, act=_act, conditions=(ConditionType.CERTIFICATES_ISSUED,)
+)

@@ -8,6 +8,7 @@ from kvnode.pem import plain_certificates
 
 from kvoperator.base import certificates
 from kvoperator.base.certificates import KeyPair
+from kvoperator.base.namesakes import is_left_by_namesake
 from kvoperator.clients.kube import Manifest
 from kvoperator.cluster.lanes.certificates.plan import SecretState, Step, Write
 from kvoperator.cluster.plan.decision import Context
@@ -74,7 +75,9 @@ def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> 
     bundle = _bundle(secret) if is_authority else _data(secret, "ca.crt")
     trusted = _expiries_s(bundle) if is_authority else {}
     is_owned = is_owned_by(secret, observed.uid)
+    living_uids = [observed.uid, *(claim.uid for claim in observed.claims if not claim.is_terminating)]
     return SecretState(
+        is_leaving=is_left_by_namesake(secret, "KVCluster", observed.name, living_uids),
         version=metadata["resourceVersion"],
         is_ours=is_owned or names.common_labels(observed.name, "certificate").items() <= labels.items(),
         is_owned=all(is_owned_by(secret, owner["uid"]) for owner in owners_of(metadata["name"], context)),

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
+from kvoperator.base.namesakes import awaits_collection, is_left_by_namesake
 from kvoperator.cluster.lanes.single_pod import Apply
 from kvoperator.cluster.plan.changes import Change, Proposal
 from kvoperator.cluster.plan.decision import Context
@@ -81,6 +82,9 @@ def plan_issuer(context: Context, existing: IssuerObjects) -> Proposal[Action]:
     if not existing.is_installed:
         message = "tls.issuerRef needs cert-manager, but Kubernetes doesn't know its kind Certificate"
         return report(Reason.CERT_MANAGER_MISSING, f"{message}. Install it, or use tls.managed alone")
+    for name, certificate in existing.certificates.items():
+        if is_left_by_namesake(certificate, "KVCluster", context.observed.name, [context.observed.uid]):
+            return report(Reason.PENDING, awaits_collection(f"Certificate {name}", "KVCluster"))
     if conflict := _name_conflict(context, existing):
         return report(Reason.NAME_TAKEN, conflict)
     if changes := list(_corrections(wanted, existing)):
