@@ -124,21 +124,22 @@ class Calls:
             await socket.send_json({"id": request["id"], **last})
 
     async def _run(self, name: str, arguments: Any) -> Answers:
-        """Yield a call's answers.  A read is repeated if it was refused for outdated permissions."""
+        """Yield a call's answers.  A failed read is repeated after a change of permissions or quorum."""
         store, has_answered = self._store, False
         while True:
-            assumed = store.user, list(store.readable)
+            assumed = store.user, list(store.readable), store.has_quorum
             try:
                 async with aclosing(self._start(name, arguments)) as answers:
                     async for answer in answers:
                         has_answered = True
                         yield answer
                 return
-            except PermissionDeniedError:
-                await self._permissions.refresh(_REFRESH_S)
+            except KvClientError as error:
+                if isinstance(error, PermissionDeniedError):
+                    await self._permissions.refresh(_REFRESH_S)
                 # The page adds up the answers of other calls, but `changes` begins by reporting a gap.
                 may_repeat = name == tree.changes.__name__ or not (has_answered or _is_write(name))
-                if not may_repeat or (store.user, list(store.readable)) == assumed:
+                if not may_repeat or (store.user, list(store.readable), store.has_quorum) == assumed:
                     raise
 
     def _start(self, name: str, arguments: Any) -> Answers:

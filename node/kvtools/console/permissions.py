@@ -19,9 +19,11 @@ from kvtools.console.store import Store, merged, overlap
 
 __all__ = ["Permissions", "is_auth_enabled", "learn_permissions", "present_user"]
 
-_MAX_AGE_S: Final = 3.0
-#: Roles can't be read without a quorum.  After this long, a page goes on with those from before.
-_PATIENCE_S: Final = 1.0
+_MAX_AGE_S: Final = 1.0
+#: Roles can't be read without a quorum.  A page goes on with those from before once the monitor has noticed
+#: that, so that its first reads are local ones, or else after this long.
+_PATIENCE_S: Final = 5.0
+_QUORUM_POLL_S: Final = 0.2
 
 
 async def is_auth_enabled(store: Store) -> bool:
@@ -81,8 +83,9 @@ class Permissions:
             RefusedError: None have ever been read.
         """
         reading = self._start(_MAX_AGE_S if self._is_known else 0)
-        while not (await asyncio.wait([reading], timeout=_PATIENCE_S))[0]:
-            if self._is_known or not self._store.has_quorum:
+        until_s = time.monotonic() + _PATIENCE_S
+        while not (await asyncio.wait([reading], timeout=_QUORUM_POLL_S))[0]:
+            if not self._store.has_quorum or (self._is_known and time.monotonic() >= until_s):
                 break
         if not self._is_known and not await self._may_read_all():
             why = self._failure or "no majority of the members answers"

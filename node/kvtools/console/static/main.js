@@ -12,7 +12,7 @@ import { Locks } from "./views/locks.js";
 import { Overview, withSamples } from "./views/overview.js";
 import { Usage } from "./views/usage.js";
 
-const PERMISSIONS_MS = 2000;
+const PERMISSIONS_MS = 3000;
 const SECTIONS = [
   { title: "Overview", views: ["overview"], View: Overview },
   { title: "Keys", views: ["keys", "key"], View: Keys },
