@@ -70,12 +70,12 @@ def test_patroni_keeps_its_primary(demo: Cluster, environment, tmp_path: Path):
         eventually("the second server replicates", is_replicated, 400)
         before = leadership()
         restart_members(demo)
-        kubernetes.patch("secret", "patroni", {"stringData": {"password": "a new: 'password' #1"}})
+        kubernetes.kubectl("delete", "secret", "patroni")
         eventually("the grace period begins", lambda: username() == "patroni+next", 60)
-        eventually("the old password has ended", lambda: username() == "patroni", 240)
-        # Patroni returns to the first name, and then outlasts its lease of 30 s.
-        settings = ("patroni-0", "cat", "/tmp/patroni.yaml")
-        eventually("it has reloaded", lambda: '"patroni"' in kubernetes.execute(*settings), 180)
+        ended = ("kvuser/patroni", "--for=condition=Progressing=false", "--timeout=240s")
+        kubernetes.kubectl("wait", *ended, timeout_s=250)
+        # Patroni has the new name by now, and then outlasts its lease of 30 s.
+        assert '"patroni+next"' in kubernetes.execute("patroni-0", "cat", "/tmp/patroni.yaml")
         cycles = kubernetes.kubectl("logs", "patroni-0").count("the leader with the lock")
         eventually(
             "it has renewed its lease",

@@ -84,7 +84,7 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
             found = application.check(notes)
         assert processes() == before
         user["metadata"]["resourceVersion"] = secret["metadata"]["resourceVersion"] = ANY
-        secret["data"] |= {"host": ANY, "port": ANY}
+        secret["data"] |= {"KVCLUSTER_HOST": ANY, "KVCLUSTER_PORT": ANY}
         assert (found["failed"], user_and_secret()) == (0, [user, secret])
 
 

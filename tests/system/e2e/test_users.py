@@ -3,6 +3,7 @@
 import base64
 import json
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import yaml
@@ -85,7 +86,7 @@ def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environm
         workload.apply(cluster | {"apiVersion": user["apiVersion"]}, user)
         follow_guide(workload, "wait")
         application = pod("shop", environment.node_image, ["python", "-c", APPLICATION])
-        del application["spec"]["containers"][0]["envFrom"]
+        del application["spec"]["containers"][0]["env"]
         workload.apply(application, pod("shop-etcdctl", environment.tools_image, None))
         eventually("the application has written", lambda: progress(workload), 120)
     workload.kubectl("wait", "pod/shop-etcdctl", "--for=condition=Ready", "--timeout=50s")
@@ -101,25 +102,21 @@ def test_a_pod_writes_with_nothing_but_the_secret(workload: Kubernetes, environm
     assert workload.execute("store-0", "kvctl", "put", "/other", "1").strip() == "OK"
 
 
-def test_a_new_password_fails_no_request(workload: Kubernetes, timeline: Timeline):
+def test_a_rotation_fails_no_request(workload: Kubernetes, timeline: Timeline):
     old = secret(workload, "shop")["password"]
     workload.patch("kvuser", "shop", {"spec": {"passwordGracePeriodSeconds": 45}})
-    with timeline.step("a new password is in the cluster"):
-        follow_guide(workload, "patch secret")
-        new = secret(workload, "shop")["password"]
-        eventually(
-            "the operator has acted", lambda: secret(workload, "shop")["ETCDCTL_USER"].endswith(new), 60
-        )
     with_old_password = ("shop-etcdctl", "etcdctl", "get", "/shop/count")  # it is in that pod's environment
-    workload.execute(*with_old_password)
-    workload.kubectl("annotate", "pod", "shop", "rotation=begun")
-    eventually("the grace period is over", lambda: secret(workload, "shop")["username"] == "shop", 120)
+    with timeline.step("a rotation with a grace period of 45 s"), ThreadPoolExecutor(1) as thread:
+        rotation = thread.submit(follow_guide, workload, "delete secret")
+        eventually("the operator has acted", lambda: "Rotating" in workload.kubectl("get", "kvu", "shop"), 60)
+        workload.execute(*with_old_password)
+        rotation.result()
+    new = secret(workload, "shop")["password"]
     with pytest.raises(CommandFailedError, match="authentication failed"):
         workload.execute(*with_old_password)
     assert workload.get("kvuser", "shop")["status"]["stalePods"] == ["shop", "shop-etcdctl"]
     count = progress(workload)["count"]
     eventually("the application goes on", lambda: progress(workload)["count"] > count + 20, 60)
-    workload.kubectl("annotate", "pod", "shop", "refresh=now")  # the kubelet then updates the files at once
     read = ("python", "-c", "print(open('/etc/kvcluster/client/password').read())")
     eventually("the pod has the new password", lambda: workload.execute("shop", *read).strip() == new, 120)
     workload.execute("shop", "kvctl", "get", "/shop/count")
@@ -132,7 +129,7 @@ def test_a_new_password_fails_no_request(workload: Kubernetes, timeline: Timelin
 def test_a_drifted_password_is_reset_and_shown(workload: Kubernetes):
     workload.apply(yaml.safe_load(guide("yaml")[2]))
     as_root = ("python", "-c", CHANGE_PASSWORD, secret(workload, "store-root")["password"])
-    workload.execute("shop", *as_root, "shop")
+    workload.execute("shop", *as_root, secret(workload, "shop")["username"])
     eventually(
         "kubectl shows it", lambda: "PasswordDriftCorrected" in workload.kubectl("get", "kvu", "shop"), 60
     )
@@ -157,7 +154,7 @@ def test_a_team_in_another_namespace_helps_itself(workload: Kubernetes, environm
         follow_guide(team, "-n billing wait")
         program = APPLICATION.replace("/shop/", "/billing/")
         application = pod("shop", environment.node_image, ["python", "-c", program])
-        del application["spec"]["containers"][0]["envFrom"]
+        del application["spec"]["containers"][0]["env"]
         application["spec"]["volumes"][0]["secret"]["secretName"] = "web"
         team.apply(application)
         eventually("the application has written", lambda: progress(team), 120)
@@ -170,7 +167,8 @@ def test_a_team_in_another_namespace_helps_itself(workload: Kubernetes, environm
 
 def test_a_narrowed_user_still_reads(workload: Kubernetes):
     follow_guide(workload, "patch kvuser")
-    workload.kubectl("wait", "kvuser/shop", "--for=jsonpath={.status.observedGeneration}=2", "--timeout=50s")
+    observed = f"{{.status.observedGeneration}}={workload.get('kvuser', 'shop')['metadata']['generation']}"
+    workload.kubectl("wait", "kvuser/shop", f"--for=jsonpath={observed}", "--timeout=50s")
     assert "hello" in workload.execute("shop", "kvctl", "get", "/shop/greeting")
     with pytest.raises(CommandFailedError, match="permission denied"):
         workload.execute("shop", "kvctl", "put", "/shop/greeting", "bye")
@@ -178,7 +176,7 @@ def test_a_narrowed_user_still_reads(workload: Kubernetes):
 
 def test_deletion_takes_the_secret_along(workload: Kubernetes):
     workload.kubectl("delete", "pod", "shop", "shop-etcdctl")
-    follow_guide(workload, "delete")
+    follow_guide(workload, "delete kvuser")
     workload.kubectl("delete", "kvuser", "apiserver", "--timeout=50s")
     eventually("the Secret is gone", lambda: workload.find("secret", "shop") is None, 60)
     eventually(

@@ -147,7 +147,7 @@ def test_a_year(release: Release, released: Release, bucket, timeline: Timeline,
         images = {kubernetes.get("pod", name)["spec"]["containers"][0]["image"] for name in MEMBERS}
         assert images == {release.node_image}
         secret["metadata"]["resourceVersion"] = ANY
-        secret["data"] |= {"host": ANY, "port": ANY}
+        secret["data"] |= {"KVCLUSTER_HOST": ANY, "KVCLUSTER_PORT": ANY}
         assert year.user() == (spec, secret)
         with year.step(f"{SNAPSHOTS} snapshots in a row"):
             year.take_snapshots()
