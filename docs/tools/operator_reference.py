@@ -15,8 +15,8 @@ _EFFECTS = {Trait.REQUIRED: "Ready is False", Trait.WARNS: "Ready shows the reas
 _CONDITIONS = """# Conditions and reasons
 
 The column `STATUS` of `kubectl get` is the reason of the condition `Ready`. Its message names the cause,
-and often [a command](../guides/runbook.md#follow-the-advice). A KVUser has `Ready`, and from its first rotation on
-`Progressing`. A KVSnapshot has only `Ready`, whose reason is its phase.
+and often [a command](../guides/runbook.md#follow-the-advice). A KVUser has `Ready`, and from its first
+rotation on `Progressing`. A KVSnapshot has only `Ready`, whose reason is its phase.
 
 ## Conditions
 
