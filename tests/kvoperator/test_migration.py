@@ -60,7 +60,8 @@ async def test_a_production_cluster_is_taken_over_whole():
     after = objects(world)
     assert after.keys() == before.keys()
     before["secrets", NAMESPACE, "orders"]["data"] |= {
-        name: b64encode(value).decode() for name, value in (("host", b"demo.apps.svc"), ("port", b"2379"))
+        name: b64encode(value).decode()
+        for name, value in (("KVCLUSTER_HOST", b"demo.apps.svc"), ("KVCLUSTER_PORT", b"2379"))
     }
     for key, obj in before.items():
         if key[0] == "persistentvolumeclaims" and key[2].startswith("data-demo-"):

@@ -134,8 +134,8 @@ def plan_retirement(
 ) -> list[auth.AuthChange]:
     """The changes that make the KVUser's own user useless.
 
-    It is created again, because that ends its tokens, and their clients log in with the new Secret. If it
-    only lost its role, they would be refused for good.
+    It is created again, because that ends any tokens that are left, and their clients log in with the new
+    Secret. If it only lost its role, they would be refused for good.
     """
     user = identity.user
     if (account := existing.users.get(user)) is None:

@@ -6,6 +6,7 @@ are lost with the Secret, so what its successor needs comes from the KVUser's st
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from typing import Final
 
 from kvoperator.clients.kube import Manifest
 from kvoperator.model.status import to_timestamp
@@ -14,7 +15,18 @@ from kvoperator.user.plan import Accounts, next_turn
 from kvoperator.user.secret import SecretNotes, notes_of
 from kvoperator.user.spec import UserSpec
 
-__all__ = ["Login", "lasting_credentials", "next_login", "present_login", "rotation_message", "should_retire"]
+__all__ = [
+    "Login",
+    "lasting_credentials",
+    "next_login",
+    "present_login",
+    "rotation_message",
+    "should_retire",
+    "with_logout",
+]
+
+_LOGOUT_S: Final = 3
+"""Time for all members to apply a new password, and to end the streams of the old one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,8 +96,24 @@ def next_login(
         notes = replace(notes, turn=next_turn(identity, existing, user, notes.turn))
         user = identity.stand_ins[notes.turn]
     if keeps_old:
-        return Login(user=user, notes=replace(notes, pending=digest, pending_until_s=until_s))
+        pending = digest if has_new_password or has_new_certificate or notes.pending else ""
+        return Login(user=user, notes=replace(notes, pending=pending, pending_until_s=until_s))
     return Login(user=user, notes=replace(notes, applied=digest, pending="", pending_until_s=0))
+
+
+def with_logout(
+    spec: UserSpec, before: Login, after: Login, existing: Accounts, now_s: float
+) -> Login | None:
+    """The login for a short last stage, if the user that is to be retired must first lose its password.
+
+    Members then ask its open watches and waiting locks to log in again. If it lost its role at the same time,
+    they would cancel them for good.
+    """
+    own = existing.users.get(spec.identity.user)
+    has_waited = before.notes.pending and not after.is_rotating and spec.grace_s
+    if not (has_waited and after.notes.is_retired and own and own.roles):
+        return None
+    return replace(after, notes=replace(after.notes, pending_until_s=int(now_s) + _LOGOUT_S))
 
 
 def rotation_message(spec: UserSpec, login: Login) -> str:

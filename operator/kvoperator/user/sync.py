@@ -51,6 +51,7 @@ from kvoperator.user.rotation import (
     present_login,
     rotation_message,
     should_retire,
+    with_logout,
 )
 from kvoperator.user.secret import (
     SecretNotes,
@@ -262,9 +263,10 @@ class UserSync:
         is_known = digest == (notes.pending or notes.applied)
         if may_wait and is_known and rejecting & self._users_with_password(existing, login):
             await self._report_drift()
+        before = login
         login = next_login(
             spec,
-            login,
+            before,
             existing,
             digest,
             self.tools.clock(),
@@ -275,7 +277,10 @@ class UserSync:
         keeps_old, is_retired = login.is_rotating, login.notes.is_retired
         # Old certificates end first, even if a later change fails.
         changes: list[AuthChange] = [] if keeps_old else [*map(DeleteUser, former)]
-        if is_retired and existing.permissions is not None:
+        if may_wait and (logout := with_logout(spec, before, login, existing, self.tools.clock())):
+            login = logout
+            changes.append(SetPassword(identity.user, new_password()))
+        elif is_retired and existing.permissions is not None:
             changes += plan_retirement(identity, existing, password and new_password(), keeps_old=keeps_old)
         # True if the existing Secret was written for the same login method (password or certificate) that
         # the spec asks for now.

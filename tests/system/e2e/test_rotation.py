@@ -156,6 +156,7 @@ def rotate(image: str, name: str) -> str:
         current = values_of(TEAM.get("secret", "web"))
         assert opens(current) == ["certificate", "password"]
         ended = progress()
+        assert ended["failed"] == []
         eventually("the watch goes on", lambda: progress()["seen"] > ended["seen"] + 5, 60)
         console = json.loads(pages.communicate("stop", timeout=60)[0])
         watcher.terminate()

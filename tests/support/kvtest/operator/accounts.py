@@ -234,12 +234,19 @@ def unmet_promise(world: "World") -> str:
     users = [one["metadata"]["name"] for one in world.kube.all(USERS, NAMESPACE)]
     for user, name in [("root", "demo-root"), ("root", "demo-root-applied"), *zip(users, users, strict=True)]:
         secret = read_secret(world, name)
-        if secret.get("username") != user or not accounts.accepts(user, secret["password"]):
+        login = secret.get("username", "")
+        if login not in (user, f"{user}+next", f"{user}+next2") or not accounts.accepts(
+            login, secret["password"]
+        ):
             return f"Secret {name} doesn't work"
     for user in users:
         role = f"kvuser:{user}"
         wanted = {(f"/{user}/".encode(), f"/{user}0".encode()): "readwrite"}
-        if accounts.roles[user] != {role} or accounts.permissions[role] != wanted:
+        if (
+            accounts.roles[read_secret(world, user)["username"]] != {role}
+            or accounts.roles[user] - {role}
+            or accounts.permissions[role] != wanted
+        ):
             return f"{user} has the wrong permissions"
         if user_condition(world, user).get("status") != "True":
             return f"KVUser {user} is not ready: {user_condition(world, user)}"
