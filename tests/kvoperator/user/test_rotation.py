@@ -127,6 +127,20 @@ async def test_without_a_grace_period_the_old_secret_ends_at_once(is_from_0_10, 
     assert progressing(world)["status"] == "False"
 
 
+async def test_the_plain_user_loses_its_password_before_its_role():
+    """Members cancel the watches of a user without access, but let those of an old password log in again."""
+    world = await with_user()
+    leaked = delete_secret(world)
+    await turns(world, 1)
+    world.now_s += 200
+    for _ in range(2):
+        await world.operator_pass()
+        assert not world.accounts.accepts("shop", leaked.values["password"])
+        assert (world.accounts.roles["shop"], progressing(world)["status"]) == ({"kvuser:shop"}, "True")
+    await turns(world, 2, seconds=10)
+    assert (world.accounts.roles["shop"], progressing(world)["status"]) == (set(), "False")
+
+
 async def test_a_leaked_certificate_from_0_10_ends_although_it_was_renewed_since():
     world = await with_user(is_from_0_10=True, passwordGracePeriodSeconds=0)
     leaked = read(world)
