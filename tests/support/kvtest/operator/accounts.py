@@ -248,8 +248,9 @@ def unmet_promise(world: "World") -> str:
             or accounts.permissions[role] != wanted
         ):
             return f"{user} has the wrong permissions"
-        if user_condition(world, user).get("status") != "True":
-            return f"KVUser {user} is not ready: {user_condition(world, user)}"
+        ready = user_condition(world, user)
+        if ready.get("status") != "True" or ready["reason"] == "RotatingPassword":
+            return f"KVUser {user} is not ready: {ready}"
     if not all(pods_that_admit_users(world).values()):
         return "a member keeps the users out"
     allowed = {"root", *accounts.people}
