@@ -161,6 +161,26 @@ async def test_a_running_client_follows_a_kvuser_that_is_created_again(
                     await asyncio.sleep(0.05)
 
 
+@pytest.mark.parametrize("old", ["rotated", "rotated+cert-first"])
+async def test_a_client_without_a_password_fails_no_call_in_a_rotation(secret, guarded, authority, old):
+    new = f"{old}+cert-next"
+    async with Client(**guarded) as root:
+        for user in old, new:
+            await root.auth.add_user(user, None)
+            await root.auth.grant_role(user, "shop")
+        mount(secret, guarded, authority.issue(old))
+        async with Client.from_env() as client, client.watch("/shop/rotated") as watch:
+            await client.put("/shop/other", "1")
+            first_stream = watch._stream
+            mount(secret, guarded, authority.issue(new))
+            async with asyncio.timeout(DEADLINE_S):  # the grace period
+                while watch._stream is first_stream:
+                    await asyncio.sleep(0.05)
+            await root.auth.delete_user(old)
+            await client.put("/shop/rotated", "2")
+            assert (await anext(watch)).events[0].kv.value == b"2"
+
+
 async def test_a_running_kvctl_reads_a_new_password(secret, guarded, authority):
     mount(secret, guarded, authority.issue("nobody"))
     fill(secret, username="shop", password="before")

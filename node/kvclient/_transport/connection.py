@@ -105,11 +105,14 @@ class Connections:
         self._current = 0
         self._secret: FollowedSecret | None = None
         self._next_poll_s = -inf
+        #: The user in the Secret's certificate, when it was last read.
+        self._certificate_user = ""
         self.reset()
 
     def follow(self, secret: FollowedSecret) -> None:
         """Read the Secret again before each login, if no endpoint connects, and every second of use."""
         self._secret = secret
+        self._certificate_user = certificate_user(self._tls.cert_file if self._tls else None)
         self.reset()
 
     def reset(self) -> None:
@@ -388,16 +391,25 @@ class Connections:
         return self._secret is not None and self._secret.has_endpoints and not self._connections[0].is_closed
 
     def _poll_secret(self) -> None:
-        """Adopt new addresses from the Secret.  New TLS settings alone wait until connecting fails."""
+        """Adopt new addresses from the Secret.  New TLS settings alone wait until connecting fails.
+
+        A certificate for another user doesn't wait, because open connections keep the old one, whose user
+        ends with a rotation.
+        """
         if self._follows_secret and (now_s := asyncio.get_running_loop().time()) >= self._next_poll_s:
             self._next_poll_s = now_s + LOOK_S
-            route = self._secret and self._secret.route()
-            if route and _targets(route[0]) != _targets(self._endpoints):
-                self._adopt(*route)
+            if not (route := self._secret and self._secret.route()):
+                return
+            endpoints, tls = route
+            last_user = self._certificate_user
+            self._certificate_user = certificate_user(tls.cert_file if tls else None) or last_user
+            has_new_user = last_user not in ("", self._certificate_user)
+            if has_new_user or _targets(endpoints) != _targets(self._endpoints):
+                self._adopt(endpoints, tls)
 
     def _is_obsolete(self, connection: Connection) -> bool:
         self._poll_secret()
-        return connection.is_closed or connection.endpoint.target not in _targets(self._endpoints)
+        return connection.is_closed or connection not in self._connections
 
     def _reload_endpoints(self, tried: Sequence[Connection]) -> bool:
         """Adopt the Secret's endpoints and TLS files.  Return whether ``tried`` has been replaced."""
