@@ -114,4 +114,5 @@ def _why_ended(member: "Member") -> str:
 
 def _what_is_left(running: int, size: int) -> str:
     count = f"Members that still run: {running} of {size}."
-    return count if 2 * running > size else f"{count}  To get a working cluster, start kvctl dev again."
+    purpose = "To bring it back" if 2 * running > size else "To get a working cluster"
+    return f"{count}  {purpose}, start kvctl dev again.  Only --data-dir keeps the keys."
