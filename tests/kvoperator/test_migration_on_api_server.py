@@ -130,6 +130,10 @@ def test_objects_outlast_an_upgrade_and_a_rollback(tmp_path):
         assert server.request("PATCH", path_of("kvsnapshots", "daily/status"), status, MERGE)[0] == 200
 
         with operator_of(last, server, tmp_path / "before.log"):
+            edit_and_wait(600)
+            # A cluster that has never run would get a login.
+            has_run = {"status": {"clusterID": "00000000000000c1"}}
+            assert server.request("PATCH", path_of("kvclusters", "old/status"), has_run, MERGE)[0] == 200
             template, stored = edit_and_wait(601), read("kvclusters", "old")[1]["spec"]
             helm("upgrade", "kvcluster", ROOT / "charts/kvcluster")
             wait_until(lambda: read("kvclusters", "", "v1alpha1")[0] == 404, what="v1alpha1 is gone")

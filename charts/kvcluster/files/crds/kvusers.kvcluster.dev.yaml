@@ -207,7 +207,7 @@ spec:
                   maximum: 86400
                   default: 150
                   description: >-
-                    How long the old password still works after a change, so that pods have time to see the new one.
+                    How long the old password and certificate still work in a rotation, so that pods have time to see the new ones.
                 anonymousCertificate:
                   type: boolean
                   description: >-
@@ -295,7 +295,7 @@ spec:
                 observedGeneration: {type: integer, format: int64, description: The generation that the status describes.}
                 settledGeneration: {type: integer, format: int64, description: "The last generation that was rolled out, as for a KVCluster."}
                 olderProblem: {type: string, description: "Ready's reason before the last edit, as for a KVCluster."}
-                username: {type: string, description: The user's name in the cluster.}
+                username: {type: string, description: "The user that the Secret names. After a rotation, it ends with +next or +next2."}
                 secretName: {type: string, description: Name of the Secret with the credentials.}
                 secretUID: {type: string, description: The uid of that Secret.}
                 prefix: {type: string, description: The last KVCLUSTER_PREFIX in that Secret.}
@@ -319,7 +319,9 @@ spec:
                   description: When the operator last reset a password that somebody had changed in the cluster.
                 conditions:
                   type: array
-                  description: Ready. Also Hibernated while its cluster is hibernated, and Paused while that is paused or a standby.
+                  description: >-
+                    Ready. Also Hibernated while its cluster is hibernated, and Paused while that is paused or a standby. From
+                    the first rotation on, Progressing says whether old credentials still work.
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
                   items:
