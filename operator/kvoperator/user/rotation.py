@@ -46,7 +46,8 @@ def present_login(
     kvuser: Manifest, spec: UserSpec, live: Manifest | None, values: Mapping[str, bytes]
 ) -> Login:
     """The login that applications use now. ``values`` are those of the Secret ``live``."""
-    identity, status, notes = spec.identity, kvuser.get("status") or {}, notes_of(live)
+    identity, status = spec.identity, kvuser.get("status") or {}
+    notes = notes_of(live if values else None)  # an emptied Secret counts as deleted
     has_lost_notes = not notes.keys and not is_new(kvuser)
     if has_lost_notes:
         # Not random, so that a pass which fails halfway is continued with the same name.
@@ -121,9 +122,11 @@ def rotation_message(spec: UserSpec, login: Login) -> str:
     return f"Secret {spec.secret_name} has new credentials, and the old ones work until {until}"
 
 
-def lasting_credentials(spec: UserSpec) -> str:
+def lasting_credentials(spec: UserSpec, login: Login) -> str:
     """Sentences for the end of a status message, about what outlasts the deletion of the Secret."""
     text = ""
+    if spec.has_password and login.notes.is_retired:
+        text += f". A program that logs in as {spec.identity.user} must take its username from the Secret"
     if spec.password_source:
         text += (
             ". Deleting the Secret doesn't end the password. To end it, change it in Secret "

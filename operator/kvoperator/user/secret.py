@@ -67,8 +67,10 @@ def notes_of(secret: Manifest | None) -> SecretNotes:
         notes = SecretNotes(**json.loads((secret or {})["metadata"]["annotations"][names.ANNOTATION_NOTES]))
     except (KeyError, TypeError, ValueError):
         return SecretNotes()
-    is_valid = isinstance(notes.keys, dict) and isinstance(notes.pending_until_s, int)
-    return replace(notes, turn=int(bool(notes.turn)), seed=str(notes.seed)) if is_valid else SecretNotes()
+    if not (isinstance(notes.keys, dict) and isinstance(notes.pending_until_s, int)):
+        return SecretNotes()
+    is_text = all(isinstance(text, str) and text.isascii() for text in (notes.seed, *notes.keys.values()))
+    return replace(notes, turn=int(bool(notes.turn))) if is_text else SecretNotes()
 
 
 def values_of(secret: Manifest | None, spec: UserSpec) -> dict[str, bytes]:

@@ -136,14 +136,16 @@ class UserSync:
         if password is not None:
             values["password"] = password.encode()
         digest = digest_of(self.user, password)
-        is_deleted = live is None and login.has_lost_notes
+        is_deleted = not old_values and login.has_lost_notes
         is_due = login.has_lost_notes or (login.is_rotating and tools.clock() >= notes.pending_until_s)
         if is_due or self.state.checked != replace(self._wanted(), login=(login.user, digest, notes)):
-            if live is None or digest != (notes.pending or notes.applied):
+            if not old_values or digest != (notes.pending or notes.applied):
                 await self._try_secret(self._secret(values, notes, live))
             async with await cluster.accounts(tools) as accounts:
                 status = await auth_status(tools, cluster, accounts)
-                login = await self._sync_accounts(accounts, status, password, login, has_secret=bool(live))
+                login = await self._sync_accounts(
+                    accounts, status, password, login, has_secret=bool(old_values)
+                )
         values["username"] = login.user.encode()
         if is_deleted:
             # Whoever sees the new Secret can then wait for Progressing, and won't get the last rotation's.
@@ -397,7 +399,7 @@ class UserSync:
             **await stale_pods(self.tools, self.user, secret, self.state),
         }
         reset_at = (self.user.get("status") or {}).get("lastPasswordReset")
-        reason, message = Reason.ALL_GOOD, f"Secret {spec.secret_name} has the credentials of {user}"
+        reason, message = Reason.ALL_GOOD, f"Secret {spec.secret_name} has the credentials of {login.user}"
         if grant:
             message += f' (within "{grant.prefix}")'
         if tls_problem:
@@ -427,8 +429,11 @@ class UserSync:
             message += f", with a grant for {grant.namespace}" if grant else ""
         rotation = None
         if login.is_rotating or has_rotated(self.user):
-            lasting = lasting_credentials(spec)
-            rotation = login.is_rotating, self._rotation_state(status, login) + lasting
+            lasting = lasting_credentials(spec, login)
+            state = self._rotation_state(status, login)
+            if spec.has_password and self._certificate_user:
+                state += ". A new password alone doesn't end a certificate; deleting the Secret does"
+            rotation = login.is_rotating, state + lasting
             message += lasting
         message += prefix_advice(spec, fields.get("prefix")) + restart_advice(fields)
         await write_status(self.tools, self.user, reason, message, fields, rotation=rotation)

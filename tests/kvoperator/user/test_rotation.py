@@ -2,6 +2,7 @@
 
 import copy
 import itertools
+import json
 import random
 from dataclasses import dataclass
 
@@ -10,6 +11,7 @@ from kvoperator.base.certificates import KeyPair, issue
 from kvoperator.clients.kube import SECRETS, USERS
 from kvoperator.errors import KubeUnavailableError, MemberError
 from kvoperator.model import auth
+from kvoperator.model.names import ANNOTATION_NOTES
 from kvtest.operator.accounts import (
     add_user,
     allow_users,
@@ -178,6 +180,30 @@ async def test_nothing_brings_an_ended_secret_back(loss):
         assert not any(leaked.opens(world) for leaked in leaks)
 
 
+async def test_an_emptied_secret_is_rotated_like_a_deleted_one():
+    world = await with_user()
+    leaked = read(world)
+    world.kube.update(SECRETS, world.kube.find(SECRETS, NAMESPACE, "shop"), lambda one: one.pop("data"))
+    await turns(world, 1)
+    assert (leaked.works(world), progressing(world)["status"]) == (True, "True")
+    await turns(world, 4, seconds=100)
+    assert (leaked.opens(world), read(world).works(world)) == (set(), True)
+    assert "credentials of shop+next. A program that logs in as shop must" in user_condition(world)["message"]
+
+
+@pytest.mark.parametrize("notes", [{"seed": "\ud800"}, {"keys": {"password": ["x"]}}, {"seed": 7}])
+async def test_strange_notes_count_as_lost(notes):
+    def overwrite(secret):
+        annotations = secret["metadata"]["annotations"]
+        annotations[ANNOTATION_NOTES] = json.dumps(json.loads(annotations[ANNOTATION_NOTES]) | notes)
+        del secret["data"]["tls.crt"]
+
+    world = await with_user()
+    world.kube.update(SECRETS, world.kube.find(SECRETS, NAMESPACE, "shop"), overwrite)
+    await turns(world, 4, seconds=100)
+    assert (user_condition(world)["reason"], read(world).works(world)) == ("AllGood", True)
+
+
 async def test_the_name_of_a_retired_user_stays_taken():
     world = await with_user(is_from_0_10=True, login="Certificate", passwordGracePeriodSeconds=0)
     leaked = delete_secret(world)
@@ -233,6 +259,7 @@ async def test_a_new_password_in_another_secret_changes_the_secret_once():
             await turns(world, 1, seconds=50)
             assert (read(world), new.works(world)) == (new, True)
         assert old.opens(world) == {"certificate"}
+        assert "password alone doesn't end a certificate" in progressing(world)["message"]
         assert world.accounts.accepts("shop", password)
 
 
