@@ -4,11 +4,12 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 
 from kvoperator.base.kind import Tools
+from kvoperator.base.namesakes import is_left_by_namesake
 from kvoperator.clients.kube import JOBS, PODS, STATEFUL_SETS, KubeReader, Manifest
 from kvoperator.clients.pod_state import PodState, error_in
 from kvoperator.clients.warning_events import latest_warnings, with_warning
 from kvoperator.manifests.archiver import selector_labels as archiver_labels
-from kvoperator.manifests.metadata import is_left_by_namesake, is_owned_by
+from kvoperator.manifests.metadata import is_owned_by
 from kvoperator.manifests.survey import survey_labels
 from kvoperator.model import names
 from kvoperator.model.backup import archiver_name
@@ -33,7 +34,7 @@ async def _leftovers(kube: KubeReader, observed: Observed, now_s: float) -> Asyn
     name, namespace, labels = observed.name, observed.namespace, {names.LABEL_CLUSTER: observed.name}
     workloads = await kube.list(STATEFUL_SETS, namespace, labels=labels)
     for obj in (*observed.children.values(), *workloads, *await kube.list(JOBS, namespace, labels=labels)):
-        if is_left_by_namesake(obj, name, observed.uid):
+        if is_left_by_namesake(obj, "KVCluster", name, [observed.uid]):
             yield f"{obj['kind']} {obj['metadata']['name']}"
     # The garbage collector gets to a StatefulSet's pods later. A stopping archiver still adds to the archive.
     pods = await kube.list(PODS, namespace, labels=archiver_labels(name), stem=archiver_name(name))

@@ -16,7 +16,6 @@ __all__ = [
     "annotation_ref",
     "drift",
     "field_env",
-    "is_left_by_namesake",
     "is_owned_by",
     "owned",
     "owner_reference",
@@ -77,13 +76,6 @@ def owned(cluster: str, namespace: str, uid: str, **overrides: object) -> Manife
 
 def is_owned_by(obj: Mapping[str, Any], uid: str) -> bool:
     return any(owner.get("uid") == uid for owner in obj["metadata"].get("ownerReferences") or ())
-
-
-def is_left_by_namesake(obj: Mapping[str, Any], cluster: str, uid: str) -> bool:
-    """Whether a deleted KVCluster of this name owns the object, which Kubernetes will therefore delete."""
-    owners = obj["metadata"].get("ownerReferences") or ()
-    has_name = any((owner.get("kind"), owner.get("name")) == ("KVCluster", cluster) for owner in owners)
-    return has_name and not is_owned_by(obj, uid)
 
 
 def owning_cluster(obj: Mapping[str, Any]) -> str | None:
