@@ -91,15 +91,16 @@ spec:
                 && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))
               fieldPath: .spec.grants
               message: "grants need auth.managed or auth.secretName: without a login, everybody gets all keys"
-            # `kubectl apply` removes what a manifest leaves out, and the chart kvstore writes `managed: false` for what its values
-            # leave out.
+            # An apply removes what a manifest leaves out.
             - rule: >-
                 self.spec.?tls.?allowPlaintext.orValue(false) || self.spec.?tls.?managed.orValue(false)
                 || self.spec.?tls.?client.hasValue() || self.spec.?tls.?issuerRef.hasValue()
                 || !(oldSelf.spec.?tls.?managed.orValue(false)
                 || oldSelf.spec.?tls.?client.hasValue() || oldSelf.spec.?tls.?issuerRef.hasValue())
               fieldPath: .spec.tls
-              message: "the cluster uses TLS, so keep spec.tls. To turn it off, set tls: {managed: false, allowPlaintext: true}"
+              message: >-
+                the cluster uses TLS, so keep spec.tls, such as tls: {managed: true}. To turn it off, set
+                tls: {managed: false, allowPlaintext: true}
             - rule: >-
                 !has(oldSelf.spec.auth) || !has(oldSelf.spec.auth.managed) || !oldSelf.spec.auth.managed || (has(self.spec.auth)
                 && (has(self.spec.auth.secretName) || (has(self.spec.auth.managed) && self.spec.auth.managed)))

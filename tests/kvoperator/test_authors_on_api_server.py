@@ -194,6 +194,7 @@ class Cell:
     name: str
     story: Story
     apply: Callable[[ApiServer, Manifest], None]
+    first_apply: Callable[[ApiServer, Manifest], None] | None = None
 
     def manifest(self, spec: Manifest | None = None) -> Manifest:
         metadata = {"name": self.name, "namespace": "former" if self.story.by_0_11 else "default"}
@@ -209,7 +210,7 @@ class Cell:
         if self.story.is_created_by_plugin:
             kubectl.Kubectl().create(self.manifest())
         else:
-            self.apply(server, self.manifest())
+            (self.first_apply or self.apply)(server, self.manifest())
         if self.story.status_before:
             report(server, self.manifest(), self.story.status_before)
 
@@ -233,10 +234,14 @@ class Cell:
 
 
 CELLS = [Cell(f"{name}-{way}", story, APPLIERS[way]) for name, story in STORIES.items() for way in APPLIERS]
+_EDIT = exactly(new_names("ssd", "1Gi", 9) | {"image": {"repository": "other"}})
+_NEW_TOOL = Story(OLD_NAMES, [RENAMING[0], _EDIT])
+CELLS.append(Cell("rename-then-server-side", _NEW_TOOL, APPLIERS["server-side"], APPLIERS["kubectl"]))
 #: CI has each story once, and a server-side apply wherever it doesn't test one of the other ways.
 _SAMPLED_WAYS = {"defaults": "helm-4", "first-quota": "helm-3", "secure": "flux", "promote": "flux"}
 _SAMPLE = {
     "rename-removed-kubectl",
+    "rename-then-server-side",
     *(f"{name}-{_SAMPLED_WAYS.get(name, 'server-side')}" for name in STORIES),
 }
 

@@ -26,6 +26,7 @@ logger = logging.getLogger(__name__)
 
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 """Where a client-side `kubectl apply` records its fields."""
+_LAST_APPLIED_KEYS: Final = ("f:metadata", "f:annotations", f"f:{LAST_APPLIED}")
 
 
 async def release_spec(tools: Tools, cluster: Manifest, history: PassHistory) -> bool:
@@ -77,6 +78,13 @@ def with_renamed_fields(before: Manifest, after: Manifest, renames: Iterable[tup
             for key in _keys(new):
                 place = place.setdefault(key, {})
             place.update(fields)
+    # `kubectl apply --server-side` finds the fields of a client-side apply by this annotation's manager.
+    owners = [_identity(one) for one in _entries(before) if _fields(one, _LAST_APPLIED_KEYS) is not None]
+    for entry in entries:
+        if _identity(entry) in owners:
+            place = entry["fieldsV1"]
+            for key in _LAST_APPLIED_KEYS:
+                place = place.setdefault(key, {})
     return {**after, "metadata": {**after["metadata"], "managedFields": entries}}
 
 

@@ -139,6 +139,7 @@ async def migrate_cluster(tools: Tools, cluster: Manifest, history: PassHistory)
     except KubeRefusedError as error:
         requirement = f"patched with {json.dumps(patch)}, which the operator may not do: {error}"
         raise SpecError("spec", None, requirement) from error
+    # The request that gives up our fields also hands the renamed ones to their authors.
     await release_spec(tools, with_renamed_fields(cluster, written, _RENAMES), history)
     message = f"the spec was patched for this operator. Do the same in your manifest: {json.dumps(patch)}"
     await tools.events.post(cluster, Event(reason="SpecMigrated", message=message, is_warning=True))

@@ -51,7 +51,8 @@ def manifests(release: Release) -> str:
 def test_install_yaml(release: Release, demo_elsewhere: Cluster):
     text, operator = manifests(release), release.kubernetes
     try:
-        operator.kubectl("apply", "--server-side", "-f", "-", stdin=text)
+        # The CRDs outlast this test, and Helm 4 would conflict with another manager of them.
+        operator.kubectl("apply", "--server-side", "--field-manager=helm", "-f", "-", stdin=text)
         operator.kubectl("rollout", "status", "deployment/kvcluster", "--timeout=120s", timeout_s=130)
         eventually("an operator leads", release.is_led, 60)
         demo_elsewhere.create(replicas=3, storage={"size": "1Gi"})

@@ -228,5 +228,6 @@ def _fresh_start_remedies(context: Context, claims: str) -> Iterator[Remedy]:
     purpose, outcome = fresh_start(context.spec)
     yield (deletion := by_deleting(context.observed, purpose, f"pvc {claims}", outcome))
     if context.spec.backup and context.spec.backup.has_auto_restore:
-        patch = by_patch(context.observed, "To begin without data", {"backup": {"autoRestore": False}})
-        yield Remedy(patch.purpose, f"{patch.command} && {deletion.command}", Outcome.EMPTY)
+        # This edit doesn't belong in the manifest, which another site may share.
+        patch = by_patch(context.observed, "", {"backup": {"autoRestore": False}})
+        yield Remedy("To begin without data", f"{patch.command} && {deletion.command}", Outcome.EMPTY)
