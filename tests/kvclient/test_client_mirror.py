@@ -126,6 +126,9 @@ async def test_keys_that_only_the_copy_has_need_a_choice(
         await target.txn(success=[op_put(key, value) for key, value in before.items()])
         done = await asyncio.to_thread(kvctl, "make-mirror", "--prefix", space, destination.endpoints[0])
         assert (done.code, f"1, such as '{space}deleted'" in done.error_text) == (1, True)
+        flat = "--prefix", space, "--no-dest-prefix", "--extra-keys=delete"
+        done = await asyncio.to_thread(kvctl, "make-mirror", *flat, destination.endpoints[0])
+        assert (done.code, "other keys would be deleted" in done.error_text) == (128, True)
         assert await contents(target, space) == before
         async with running(Mirror(client, target, key_prefix=space, extra_keys="keep")):
             await until_contents_are(target, space, before | {space + "kept": "new"})

@@ -54,7 +54,7 @@ async def test_observers_follow_without_a_lease_through_a_restart_and_a_compacti
                 async with aio.Client(hidden.endpoints) as other:
                     await other.put("e/1", "c")
                     await other.delete("e/0")
-                    await other.compact(await other.put("elsewhere"))
+                    await other.compact(await other.put("elsewhere", ""))
             cluster.start()
             assert await next_leader() == "c"
             kv.delete("e/1")

@@ -109,7 +109,7 @@ async def test_after_a_restore_a_session_deletes_just_the_keys_that_it_had_given
         for mutex in kept, released, deleted:
             await mutex.lock()
         lookalike = f"{NAME}/data/{session.lease_id:x}"
-        await client.put(lookalike, lease_id=session.lease_id)
+        await client.put(lookalike, "", lease_id=session.lease_id)
         await store.save()
         await released.unlock()
         await store.admin.delete(deleted.key)
@@ -348,7 +348,7 @@ class Day:
         admin = self.store.admin
         for each in self.contenders.values():
             each.link.go_down()
-        revision = await admin.put("barrier")
+        revision = await admin.put("barrier", "")
         alive = {each.ID for each in (await admin.lease.list()).leases}
         await self.store.restore()
         kept = [pair.create_revision for pair in await self.store.queue()]

@@ -48,7 +48,7 @@ async def outcome(client, kind, request):
 async def history(client, start):
     events = []
     async with client.watch_batches(KeyRange(b"", b"\0"), start_revision=start, prev_kv=True) as watch:
-        await client.put("last")
+        await client.put("last", "")
         while not events or events[-1].kv.key != b"last":
             events += (await anext(watch)).events
     return events, sorted(
@@ -75,9 +75,9 @@ async def test_random_calls_give_the_results_of_an_empty_store_and_touch_nothing
             for client in plain, root:
                 await client.call(methods.LEASE_GRANT, pb.LeaseGrantRequest(ID=LEASE, TTL=3600))
                 for key in outside:
-                    await client.put(key, lease=LEASE)
+                    await client.put(key, "", lease=LEASE)
             await plain.delete(everything())
-            start = await root.put(prefix, lease=LEASE) + 1
+            start = await root.put(prefix, "", lease=LEASE) + 1
             before = list((await root.range(everything())).kvs)
             for _ in range(200):
                 call = random_call(rng)

@@ -71,7 +71,7 @@ async def test_a_quiet_view_keeps_up_and_ends_with_its_client(client, space):
     with pytest.raises(RuntimeError, match="async with"):
         await view.wait(bool)
     async with view:
-        revision = await client.put("elsewhere")
+        revision = await client.put("elsewhere", "")
         await until(lambda: view.state.revision >= revision and not view.state.is_stale)
         await client.close()
         assert not any([state async for state in view])
@@ -231,5 +231,5 @@ async def test_none_is_no_value_but_empty_text_is(kv, client, space):
         await client.put(space, None)
     assert kv.update(space, lambda _: None).text == "kept"
     assert kv.get_and_put(space, "").text == "kept"
-    await client.put(space)
+    await client.put(space, "")
     assert kv.get(space).text == ""

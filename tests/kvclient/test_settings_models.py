@@ -255,6 +255,7 @@ def test_an_imported_null_is_none_or_refused_if_the_field_takes_text(single, kvc
         with pytest.raises(ValueError, match="s/x: this may be None or text"):
             field(kind, None, {"x": "null"})
     assert field(str | None, None, {"x": "~"}) == "~"
+    assert field(str | Literal["off"], "on", {"x": "off"}) == "off"
     with pytest.raises(ValueError, match="s/x: Input should be a valid integer, unable to parse"):
         field(int, 3, {"x": "null"})
 

@@ -55,6 +55,8 @@ class Mirror:
         self._destination_prefix = (
             self._prefix if destination_prefix is None else as_bytes(destination_prefix)
         )
+        if extra_keys == "delete" and self._prefix and not self._destination_prefix:
+            raise ValueError("without a prefix, all of the destination's other keys would be deleted")
         self._next_revision = start_revision
         self._max_operations = max_operations
         self._keys = prefix(self._prefix)

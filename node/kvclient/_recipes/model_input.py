@@ -42,6 +42,7 @@ _MAY_BE_NO_TEXT: Final = re.compile(
     r"|[-+]?(\d[\d_]*(:\d+)*(\.[\d_]*)?|\.\d+)(e[-+]?\d+)?|\d{4}-\d\d?-\d\d?([t ]+\d\d?:.*)?",
     re.IGNORECASE,
 )
+_TEXTS: Final = ("str", "literal")
 _AMBIGUOUS: Final = "its field's type doesn't say what this means: declare one type, or Json[...] for a key"
 _SLASH: Final = "no field reads this folder, so it may be an item whose name has a slash"
 _UNKNOWN_SCHEMA: Final = "with this version of pydantic, this folder can't be read"
@@ -174,7 +175,7 @@ class Shaper:
         place.notes.extend(notes)
         if not rank[0] and (isinstance(place.value, dict) or _MAY_BE_NO_TEXT.fullmatch(place.value)):
             forms = {
-                "text" if self._unwrap(each)[1]["type"] == "str" else type(own)
+                "text" if type(own) is str and self._unwrap(each)[1]["type"] in _TEXTS else type(own)
                 for each, (own_rank, own, _) in zip(schemas, results, strict=True)
                 if own_rank[:2] == rank[:2] and not (isinstance(own, str) and self._refuses(each, own))
             }

@@ -12,7 +12,7 @@ from kvclient._services.watch import Watcher
 from kvclient.errors import ClientClosedError, KvClientError, as_client_error
 from kvclient.records import Change
 
-__all__ = ["NOT_ITERABLE", "OnChange", "Watch", "check_watch", "log_failure"]
+__all__ = ["NOT_ITERABLE", "OnChange", "Watch", "check_watch", "log_failure", "logger"]
 
 logger = logging.getLogger(__name__)
 

@@ -217,7 +217,8 @@ def endpoints_in_use() -> set[str]:
 
 def refuse_empty_variables() -> None:
     """Raise ValueError where the default would be another cluster, or no TLS."""
-    for name in "KVCTL_ENDPOINTS", "KVCTL_CACERT", "KVCTL_CERT", "KVCTL_KEY":
+    for option in "ENDPOINTS", "CACERT", "CERT", "KEY":
+        name = f"KVCTL_{option}" if f"KVCTL_{option}" in os.environ else f"ETCDCTL_{option}"
         if name in os.environ and not _split(os.environ[name]):
             raise ValueError(f"{name} is empty: give it a value, or unset it")
 

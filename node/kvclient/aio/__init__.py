@@ -100,7 +100,7 @@ class Client(BaseClient):
     async def put(
         self,
         key: str | bytes,
-        value: str | bytes = b"",
+        value: str | bytes,
         *,
         lease: int | HasLease | None = None,
         lease_id: int = 0,

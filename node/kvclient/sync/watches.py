@@ -7,7 +7,7 @@ from collections import deque
 from typing import Self
 
 from kvclient._services.callbacks import notify
-from kvclient._services.changes import NOT_ITERABLE, OnChange, log_failure
+from kvclient._services.changes import NOT_ITERABLE, OnChange, log_failure, logger
 from kvclient._services.watch import Watcher
 from kvclient._transport.forking import FORKS
 from kvclient.errors import ClientClosedError, KvClientError, as_client_error
@@ -91,7 +91,7 @@ class Watch:
     def _after_fork(self) -> None:
         if not (self._is_closed or self._watcher._is_closed or self.error):
             self.error = KvClientError("the process has forked: make the watch after the fork, or use a view")
-            log_failure(self.error)
+            logger.warning("a watch's callback goes on only in the parent, because %s", self.error)
 
     def _own_watcher(self) -> Watcher:
         if self._restarts != self._thread.restarts:

@@ -63,15 +63,18 @@ def make_mirror(destination: str, **params: Any) -> None:
 
     async def copy(source: Client) -> None:
         async with _destination(destination, params) as target:
-            mirror = Mirror(
-                source,
-                target,
-                key_prefix=params["key_prefix"],
-                destination_prefix=replacement,
-                start_revision=params["rev"],
-                max_operations=params["max_txn_ops"],
-                extra_keys=params["extra_keys"] or ("keep" if session().etcd_name else "refuse"),
-            )
+            try:
+                mirror = Mirror(
+                    source,
+                    target,
+                    key_prefix=params["key_prefix"],
+                    destination_prefix=replacement,
+                    start_revision=params["rev"],
+                    max_operations=params["max_txn_ops"],
+                    extra_keys=params["extra_keys"] or ("keep" if session().etcd_name else "refuse"),
+                )
+            except ValueError as error:
+                raise click.UsageError(str(error)) from None
             reporting = asyncio.create_task(_report(mirror))
             try:
                 await mirror.run()

@@ -53,7 +53,7 @@ def parsed(
         or any(options.get(name, "true") not in ("true", "false") for name in flags)
         or options.get("write-out", "simple") not in ("simple", "json")
         or "" in given.values()
-        or any(name.startswith("KVCTL_") and not value for name, value in os.environ.items())
+        or any(name.startswith(("KVCTL_", "ETCDCTL_")) and not value for name, value in os.environ.items())
         # A pipe can be read only once, so it must be left to the full command.
         or not all(os.path.isfile(options[name]) for name in options.keys() & _TLS_FILES)
         or os.environ.get("KVCLUSTER_CREDENTIALS")

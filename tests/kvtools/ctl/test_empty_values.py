@@ -54,7 +54,7 @@ def test_an_empty_value_is_refused(own, kv, line, sentence, tmp_path, monkeypatc
     assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize("name", ["KVCTL_ENDPOINTS", "KVCTL_CACERT"])
+@pytest.mark.parametrize("name", ["KVCTL_ENDPOINTS", "KVCTL_CACERT", "ETCDCTL_ENDPOINTS", "ETCDCTL_CERT"])
 def test_an_empty_variable_is_refused(own, kv, name, monkeypatch):
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", own.endpoints[0])
     monkeypatch.setenv(name, "")
@@ -62,6 +62,12 @@ def test_an_empty_variable_is_refused(own, kv, name, monkeypatch):
     with pytest.raises(ValueError, match=f"{name} is empty"):
         Client.from_env()
     assert kv.get("key")
+
+
+def test_a_put_needs_its_value(kv):
+    with pytest.raises(TypeError, match="value"):
+        kv.put("key")
+    assert kv.get("key").value == b"value"
 
 
 def test_the_client_takes_no_empty_file_name():

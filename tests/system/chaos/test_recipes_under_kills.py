@@ -32,7 +32,7 @@ async def test_the_sum_is_exact_after_50_kills(tmp_path) -> None:
         is_ending.set()
         await workers
         assert await recipes.finish(clients[0]) == []
-        changes, end = defaultdict(list), await clients[0].put(PREFIX)
+        changes, end = defaultdict(list), await clients[0].put(PREFIX, "")
         async with clients[0].watch_prefix(PREFIX, start_revision=1) as watch:
             while (record := (await anext(watch)).record).mod_revision < end:
                 changes[record.mod_revision].append(Change(record.key, record.text))

@@ -115,7 +115,7 @@ def test_the_advice_for_a_volume_of_etcd_moves_its_data(volume, data_dir, tmp_pa
     sh(f"docker stop {etcd}")
     sh(f"{run} --rm {ETCD_IMAGE} {restore}")
     flags = re.search(r"^Then start kvnode with (\S+)\.", advice, re.M)[1]
-    member = sh(f"{run} --detach {ETCD_IMAGE} {flags}")
+    member = sh(f"{run} --env ALLOW_NONE_AUTHENTICATION=yes --detach {ETCD_IMAGE} {flags}")
     wait_for(f"docker exec {member} etcdctl get hello", "world")
     sh(f"docker stop {member}")
 

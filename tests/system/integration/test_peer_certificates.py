@@ -10,6 +10,7 @@ from kvnode.config.settings import TlsConfig
 from kvnode.transport.handshake import RefusedError
 from kvnode.transport.peers import ask_cluster
 from kvtest.certificates import TestAuthority
+from kvtest.ports import free_port
 from kvtest.processes import ClusterProcesses, MemberFiles, MemberProcess
 from kvtest.waiting import DEADLINE_S, wait_until
 
@@ -122,6 +123,7 @@ def test_members_that_check_names_refuse_client_certificates(
     for each in trio:
         files = own_authority if each is separate else member
         each.flags |= {
+            "listen-client-urls": f"{each.client_url},https://127.0.0.1:{free_port()}",
             "cert-file": str(files.cert_file),
             "key-file": str(files.key_file),
             "trusted-ca-file": str(files.ca_file),
