@@ -169,7 +169,7 @@ async def test_a_client_without_a_password_fails_no_call_in_a_rotation(secret, g
             await root.auth.add_user(user, None)
             await root.auth.grant_role(user, "shop")
         mount(secret, guarded, authority.issue(old))
-        async with Client.from_env() as client, client.watch("/shop/rotated") as watch:
+        async with Client.from_env() as client, client.watch_batches("/shop/rotated") as watch:
             await client.put("/shop/other", "1")
             first_stream = watch._stream
             mount(secret, guarded, authority.issue(new))

@@ -58,7 +58,7 @@ async def test_the_simulation_produces_each_state_that_it_lists():
         for turn in range(60):
             world.now_s += 30
             world.run_controllers()
-            if turn < 8:
+            if turn < 8 or spec is restoring:  # its survey is slow too
                 await world.operator_pass()
             for resource in PODS, CLAIMS:
                 seen.update(*map(states_of, world.kube.all(resource, NAMESPACE)))

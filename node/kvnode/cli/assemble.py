@@ -30,7 +30,7 @@ def assemble(line: CommandLine, program: str = "kvnode") -> NodeConfig:
     _find_advertised_urls(line, values)
     values["initial_cluster"] = _initial_cluster(line, values)
     try:
-        return NodeConfig(
+        config = NodeConfig(
             **values,
             root_password=line.root_password,
             relies_on_users=line.relies_on_users,
@@ -42,6 +42,10 @@ def assemble(line: CommandLine, program: str = "kvnode") -> NodeConfig:
         value = repr(str(error.value)) if isinstance(error.value, str) else error.value
         source = _source(line, FLAG_OF_FIELD[error.field].name)
         raise FlagError(f"invalid value {value} for {source}: {error}") from error
+    has_https = any(url.is_tls for url in (*config.listen_client_urls, *config.listen_client_http_urls))
+    if config.client_tls is not None and config.client_tls.client_cert_auth and not has_https:
+        raise FlagError("--client-cert-auth and --trusted-ca-file need an https URL in --listen-client-urls")
+    return config
 
 
 def _refuse_unsupported(line: CommandLine) -> None:

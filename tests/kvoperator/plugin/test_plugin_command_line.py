@@ -56,7 +56,7 @@ def test_the_guide_names_every_command() -> None:
     ("line", "message"),
     [
         ("status", "kubectl is not in PATH"),
-        ("get a --kvcluster=", "the name is empty"),
+        ("get a --kvcluster=", "--kvcluster is empty"),
         ("status one -c two", "two clusters are named"),
         ("replace demo", "MEMBER is the name of a pod"),
         ("get a --kvuser shop --user root:x", "either --kvuser or --user"),

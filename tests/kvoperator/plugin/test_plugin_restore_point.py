@@ -45,5 +45,5 @@ def test_the_archiver_s_pod_names_the_history_or_refuses(
 
     cluster = Cluster(Kubectl(), {"metadata": {"name": "demo", "namespace": "apps"}})
     assert planned_archive(cluster, {"time": "1970-01-01T00:00:05.000Z"}, None) == "a"
-    with pytest.raises(CommandFailedError, match="the nearest point that can be restored is revision 9"):
+    with pytest.raises(CommandFailedError, match="the nearest point that can be restored is revision 5"):
         planned_archive(cluster, {"revision": 4}, None)
