@@ -12,6 +12,7 @@ import boto3
 import pytest
 import yaml
 from kvnode.mvcc.revision import REVISION_MARGIN
+from kvoperator.model.status import from_timestamp
 from kvtest.documents import blocks
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually, run
@@ -208,14 +209,15 @@ def test_an_encrypted_archive_on_a_volume_reaches_back_across_a_restore(workload
         replicas=1, storage={"size": "1Gi"}, backup={"continuous": True, "target": target}, **managed
     )
     eventually("it is backed up", lambda: cluster.condition("BackupReady").get("status") == "True", 240)
-    earliest = cluster.resource()["status"]["backup"]["earliestTime"]
+    earliest_s = from_timestamp(cluster.resource()["status"]["backup"]["earliestTime"])
     kv("put", "app/key", "old", "-c", "shelved")
     kv("backup", "shelved")
     moment = time_text(int(1000 * time.time()))
     kv("put", "other", "later", "-c", "shelved")
     kv("backup", "shelved")
     kv("restore", "shelved", "--in-place", "--revision=1", "--yes", "--timeout=5m")
-    assert cluster.resource()["status"]["backup"]["earliestTime"] == earliest
+    # It is rounded up, once the archive has a later second.
+    assert 0 <= from_timestamp(cluster.resource()["status"]["backup"]["earliestTime"]) - earliest_s <= 1
     assert kv("backup", "list", "-c", "shelved").count("Backups of cluster") == 2
     assert "Put back 1" in kv("backup", "undelete", "app/", "--time", moment, "--apply", "-c", "shelved")
     assert kv("get", "app/key", "-c", "shelved").split() == ["app/key", "old"]

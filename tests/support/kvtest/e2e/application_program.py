@@ -33,7 +33,7 @@ async def write(put) -> None:
     last_s = None
     while True:
         try:
-            await put(f"{PREFIX}{progress['written']}")
+            await put(f"{PREFIX}{progress['written']}", "")
         except (KvClientError, grpc.RpcError) as error:
             progress["failed"] += last_s is not None  # the first requests may precede the pod's network
             progress["error"] = str(error)
@@ -45,11 +45,11 @@ async def write(put) -> None:
         await asyncio.sleep(0.1)
 
 
-async def put_anew(key: str) -> None:
+async def put_anew(key: str, value: str) -> None:
     options = [("grpc.enable_retries", 0), ("grpc.use_local_subchannel_pool", 1)]
     async with grpc.aio.insecure_channel(sys.argv[1], options) as channel:
         call = channel.unary_unary(PUT.path, PUT.serialize, PUT.deserialize)
-        await call(PutRequest(key=key.encode()), timeout=30)
+        await call(PutRequest(key=key.encode(), value=value.encode()), timeout=30)
 
 
 async def until_admitted() -> None:
