@@ -186,7 +186,7 @@ async def test_a_cluster_with_all_features_passes_the_common_policies(api_server
     objects = await objects_of({**COMPLIANT, "readers": 1, "backup": backup})
     objects += await objects_of({**COMPLIANT, "replicas": 1, "auth": {}, "follow": FOLLOW})
     pods = {one["metadata"]["name"] for one in objects if one["kind"] == "Pod"}
-    assert pods == {"demo", "demo-reader", "demo-archiver", "demo-follower", "kvs-nightly"}
+    assert pods == {"demo", "demo-reader", "demo-archiver", "demo-follower", "demo-survey", "kvs-nightly"}
     assert {resource_of(one).plural for one in objects} == set(KINDS)
     make_namespace(api_server, "strict", **{"pod-security.kubernetes.io/enforce": "restricted"})
     with enforced(api_server, "strict", POLICIES):

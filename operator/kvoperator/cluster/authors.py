@@ -74,18 +74,24 @@ def with_renamed_fields(before: Manifest, after: Manifest, renames: Iterable[tup
             heir = next((entry for entry in entries if _identity(entry) == _identity(applier)), None)
             if heir is None:
                 entries.append(heir := {**applier, "fieldsV1": {}})
-            place = heir["fieldsV1"]
-            for key in _keys(new):
-                place = place.setdefault(key, {})
-            place.update(fields)
-    # `kubectl apply --server-side` finds the fields of a client-side apply by this annotation's manager.
+            _claim(heir, _keys(new)).update(fields)
+    _return_last_applied(before, entries)
+    return {**after, "metadata": {**after["metadata"], "managedFields": entries}}
+
+
+def _return_last_applied(before: Manifest, entries: list[Manifest]) -> None:
+    """`kubectl apply --server-side` finds the fields of a client-side apply by this annotation's manager."""
     owners = [_identity(one) for one in _entries(before) if _fields(one, _LAST_APPLIED_KEYS) is not None]
     for entry in entries:
         if _identity(entry) in owners:
-            place = entry["fieldsV1"]
-            for key in _LAST_APPLIED_KEYS:
-                place = place.setdefault(key, {})
-    return {**after, "metadata": {**after["metadata"], "managedFields": entries}}
+            _claim(entry, _LAST_APPLIED_KEYS)
+
+
+def _claim(entry: Manifest, keys: Sequence[str]) -> Manifest:
+    place: Manifest = entry["fieldsV1"]
+    for key in keys:
+        place = place.setdefault(key, {})
+    return place
 
 
 def _entries(cluster: Manifest) -> list[Manifest]:

@@ -54,6 +54,12 @@ async def write_status(tools: Tools, cluster: Manifest, status: ClusterStatus) -
     if not patch:
         return
     await _patch_status(tools, cluster, patch)
+    await _post_events(tools, cluster, before, status, patch)
+
+
+async def _post_events(
+    tools: Tools, cluster: Manifest, before: Manifest, status: ClusterStatus, patch: Manifest
+) -> None:
     for event in _condition_events(before, status):
         await tools.events.post(cluster, event)
     if (patch.get("restore") or {}).get("phase") == Phase.RESTORED:

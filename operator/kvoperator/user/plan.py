@@ -109,17 +109,24 @@ def plan_accounts(
             # This comes first, so that the old login ends even if the members refuse another change.
             changes.insert(0, auth.DeleteUser(name))
             account = None
-        roles = account.roles if account is not None else frozenset()
-        if account is None:
-            changes.append(auth.AddUser(name, password))
-        elif password is not None and not account.has_password and not is_kept:
-            # SetPassword fails if somebody has recreated the user as passwordless, and the changes after it
-            # are then skipped. Revoke unwanted roles first, so that the user loses them even in that case.
-            changes += (auth.RevokeRole(name, other) for other in sorted(roles - {role}))
-            roles &= {role}
-            changes.append(auth.SetPassword(name, password))
-        changes += _give_only(role, name, roles)
+        changes += _plan_user(role, name, account, password, is_kept=is_kept)
     return changes
+
+
+def _plan_user(
+    role: str, name: str, account: Account | None, password: str | None, *, is_kept: bool
+) -> list[auth.AuthChange]:
+    if account is None:
+        return [auth.AddUser(name, password), *_give_only(role, name, frozenset())]
+    if password is None or account.has_password or is_kept:
+        return [*_give_only(role, name, account.roles)]
+    # SetPassword fails if somebody has recreated the user as passwordless, and the changes after it are then
+    # skipped. Revoke unwanted roles first, so that the user loses them even in that case.
+    return [
+        *(auth.RevokeRole(name, other) for other in sorted(account.roles - {role})),
+        auth.SetPassword(name, password),
+        *_give_only(role, name, account.roles & {role}),
+    ]
 
 
 def plan_certificate_user(identity: Identity, existing: Accounts, name: str) -> list[auth.AuthChange]:

@@ -1,6 +1,6 @@
 """The status of a KVUser."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -62,11 +62,7 @@ async def write_status(
     old = parse_conditions(before.get("conditions") or ())
     now_text = to_timestamp(tools.clock())
     # Not sorted by type, because scripts may take Ready by its index.
-    wanted = list(_conditions(reason, message, rest, generation))
-    if rotation is not None:
-        wanted.append(_progressing(*rotation, generation))
-    else:
-        wanted += (replace(one, observed_generation=generation) for one in old if _is_progressing(one))
+    wanted = [*_conditions(reason, message, rest, generation), *_next_progressing(old, rotation, generation)]
     conditions = [merge_conditions(old, [new], now_text=now_text)[0] for new in wanted]
     status = {"observedGeneration": generation, "conditions": [new.to_json() for new in conditions]}
     status |= edit_fields(before, conditions, generation)
@@ -119,6 +115,14 @@ def _is_progressing(one: Condition) -> bool:
 def _progressing(is_rotating: bool, message: str, generation: int) -> Condition:
     reason = Reason.ROTATING_PASSWORD if is_rotating else Reason.RECONCILED
     return condition(ConditionType.PROGRESSING, is_rotating, reason, message, generation=generation)
+
+
+def _next_progressing(
+    old: Iterable[Condition], rotation: tuple[bool, str] | None, generation: int
+) -> list[Condition]:
+    if rotation is not None:
+        return [_progressing(*rotation, generation)]
+    return [replace(one, observed_generation=generation) for one in old if _is_progressing(one)]
 
 
 def _conditions(reason: Reason, message: str, rest: Reason | None, generation: int) -> Iterator[Condition]:

@@ -399,9 +399,7 @@ class UserSync:
             **await stale_pods(self.tools, self.user, secret, self.state),
         }
         reset_at = (self.user.get("status") or {}).get("lastPasswordReset")
-        reason, message = Reason.ALL_GOOD, f"Secret {spec.secret_name} has the credentials of {login.user}"
-        if grant:
-            message += f' (within "{grant.prefix}")'
+        reason, message = Reason.ALL_GOOD, self._all_good(login)
         if tls_problem:
             reason, message = Reason.CERTIFICATE_MISSING, tls_problem
         elif not status.is_enabled:
@@ -427,17 +425,24 @@ class UserSync:
                 f" for KVCluster {self.cluster.name}, until {spec.identity.cluster} is created or promoted"
             )
             message += f", with a grant for {grant.namespace}" if grant else ""
-        rotation = None
-        if login.is_rotating or has_rotated(self.user):
-            lasting = lasting_credentials(spec, login)
-            state = self._rotation_state(status, login)
-            if spec.has_password and self._certificate_user:
-                state += ". A new password alone doesn't end a certificate; deleting the Secret does"
-            rotation = login.is_rotating, state + lasting
-            message += lasting
+        if rotation := self._rotation(status, login):
+            message += lasting_credentials(spec, login)
         message += prefix_advice(spec, fields.get("prefix")) + restart_advice(fields)
         await write_status(self.tools, self.user, reason, message, fields, rotation=rotation)
         return reason
+
+    def _all_good(self, login: Login) -> str:
+        within = f' (within "{grant.prefix}")' if (grant := self.cluster.grant) else ""
+        return f"Secret {self.spec.secret_name} has the credentials of {login.user}{within}"
+
+    def _rotation(self, status: AuthStatus, login: Login) -> tuple[bool, str] | None:
+        """The condition Progressing; None before the first rotation."""
+        if not (login.is_rotating or has_rotated(self.user)):
+            return None
+        state = self._rotation_state(status, login)
+        if self.spec.has_password and self._certificate_user:
+            state += ". A new password alone doesn't end a certificate; deleting the Secret does"
+        return login.is_rotating, state + lasting_credentials(self.spec, login)
 
     def _rotation_state(self, status: AuthStatus, login: Login) -> str:
         if login.is_rotating:

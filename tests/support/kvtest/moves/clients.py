@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import grpc
-from kvclient._services.client import Client
+from kvclient.aio import Client
 from kvnode.pb import rpc_pb2
 from kvtest.chaos.clients import LOCKERS, Load, change_of
 from kvtest.chaos.history import History, WatchLog, now_ns

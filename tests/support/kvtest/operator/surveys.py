@@ -23,16 +23,16 @@ def flags_in(container: Manifest) -> dict[str, list[str]]:
     return flags
 
 
-def run_survey_job(world: "World", namespace: str) -> None:
-    kube = world.kube
-    job, pod = kube.find(JOBS, namespace, SURVEY_JOB), kube.find(PODS, namespace, SURVEY_POD)
+def run_survey_job(world: "World", namespace: str, job_name: str = SURVEY_JOB) -> None:
+    kube, pod_name = world.kube, SURVEY_POD.replace(SURVEY_JOB, job_name)
+    job, pod = kube.find(JOBS, namespace, job_name), kube.find(PODS, namespace, pod_name)
     owners = job and [
-        {"apiVersion": "batch/v1", "kind": "Job", "name": SURVEY_JOB, "uid": job["metadata"]["uid"]}
+        {"apiVersion": "batch/v1", "kind": "Job", "name": job_name, "uid": job["metadata"]["uid"]}
     ]
     if pod is None:
         if job is not None and not job.get("status"):
             template = job["spec"]["template"]
-            own = {"name": SURVEY_POD, "namespace": namespace, "ownerReferences": owners}
+            own = {"name": pod_name, "namespace": namespace, "ownerReferences": owners}
             pod = {"apiVersion": "v1", "kind": "Pod", **template, "metadata": template["metadata"] | own}
             kube.put(PODS, {**pod, "status": {"phase": "Pending"}})
     elif pod["metadata"].get("ownerReferences", ()) != owners or "deletionTimestamp" in pod["metadata"]:

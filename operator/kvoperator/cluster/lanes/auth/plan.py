@@ -6,6 +6,7 @@ password that the members accept now. During a change it also has the new passwo
 still log in if it crashes halfway.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -128,16 +129,24 @@ def _is_own(context: Context, secret: Manifest) -> bool:
     return names.common_labels(context.observed.name, "root").items() <= labels.items()
 
 
-def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction] | None:
-    """What the Secrets need; None if they are in order."""
-    name = context.spec.root_secret
-    login_name = login_secret_name(context.observed.name)
-    for secret_name, found in (name, secrets.wanted), (login_name, secrets.applied):
+def _await_collection(
+    context: Context, secrets: Iterable[tuple[str | None, Manifest | None]]
+) -> Proposal[AuthAction] | None:
+    for secret_name, found in secrets:
         if is_left_by_namesake(found, "KVCluster", context.observed.name, [context.observed.uid]):
             waiting = _report_problem(
                 context, Reason.PENDING, awaits_collection(f"Secret {secret_name}", "KVCluster")
             )
             return replace(waiting, requeue_after_s=COLLECTION_POLL_S)
+    return None
+
+
+def plan_secrets(context: Context, secrets: RootSecrets) -> Proposal[AuthAction] | None:
+    """What the Secrets need; None if they are in order."""
+    name = context.spec.root_secret
+    login_name = login_secret_name(context.observed.name)
+    if waiting := _await_collection(context, [(name, secrets.wanted), (login_name, secrets.applied)]):
+        return waiting
     if secrets.applied is not None and not _is_own(context, secrets.applied):
         message = f"Secret {login_name} already exists, and the operator did not create it"
         return _report_problem(context, Reason.NAME_TAKEN, message)

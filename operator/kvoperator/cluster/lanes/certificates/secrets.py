@@ -64,6 +64,12 @@ def owners_of(secret: str, context: Context) -> list[Manifest]:
     ]
 
 
+def _is_leaving(secret: Manifest, context: Context) -> bool:
+    observed = context.observed
+    living_uids = [observed.uid, *(claim.uid for claim in observed.claims if not claim.is_terminating)]
+    return is_left_by_namesake(secret, "KVCluster", observed.name, living_uids)
+
+
 def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> SecretState:
     observed = context.observed
     metadata = secret["metadata"]
@@ -75,9 +81,8 @@ def state_of(secret: Manifest, authority: Manifest | None, context: Context) -> 
     bundle = _bundle(secret) if is_authority else _data(secret, "ca.crt")
     trusted = _expiries_s(bundle) if is_authority else {}
     is_owned = is_owned_by(secret, observed.uid)
-    living_uids = [observed.uid, *(claim.uid for claim in observed.claims if not claim.is_terminating)]
     return SecretState(
-        is_leaving=is_left_by_namesake(secret, "KVCluster", observed.name, living_uids),
+        is_leaving=_is_leaving(secret, context),
         version=metadata["resourceVersion"],
         is_ours=is_owned or names.common_labels(observed.name, "certificate").items() <= labels.items(),
         is_owned=all(is_owned_by(secret, owner["uid"]) for owner in owners_of(metadata["name"], context)),

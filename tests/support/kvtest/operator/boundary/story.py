@@ -38,6 +38,7 @@ from kvoperator.runtime.loops import Runtime
 from kvtest.operator.boundary import values
 from kvtest.operator.boundary.wire import Wire
 from kvtest.operator.mistakes import settled
+from kvtest.operator.surveys import run_survey_job
 from kvtest.operator.world import NAME, NAMESPACE
 
 __all__ = ["BoundaryError", "run_story"]
@@ -186,6 +187,7 @@ class _Story:
         self.put(NETWORK_POLICIES, TEAM, "policy", spec=policy)
         for _ in range(20):
             await self.turn(1)
+            run_survey_job(self.world, TEAM, "mine-survey")
             if workload := self.kube.find(STATEFUL_SETS, TEAM, "mine"):
                 break
         template = workload["spec"]["template"]
