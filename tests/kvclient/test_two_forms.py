@@ -163,7 +163,7 @@ async def test_an_example_of_the_manual_prints_the_same_on_both_clients(
     example, single, space, capsys
 ) -> None:
     def program(own: str) -> str:
-        """Each run has the test's member, and keys of its own."""
+        """Each run uses the test's member, with separate keys."""
         text = re.sub(
             r'"127.0.0.1:2379"(?:, prefix=("[^"]*"))?', r"ENDPOINTS, prefix=OWN + str(\1)", example.text
         )

@@ -22,7 +22,7 @@ class Watch:
 
     When the constructor returns, the server has started the watch, so no later write is missed.  Iteration
     ends when the watch or its client is closed.  In a forked child, it continues independently of the parent.
-    But a callback stays with the parent, because it may do each job once.  The child logs an error.
+    But a callback stays with the parent, because it may do each job once.  The child logs a warning.
 
     Attributes:
         error: Why a watch with a callback has failed.  ``close`` raises it.

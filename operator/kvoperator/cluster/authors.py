@@ -117,8 +117,8 @@ def _released(entry: Manifest) -> Manifest:
     if entry.get("manager") not in (FIELD_MANAGER, PLUGIN_FIELD_MANAGER):
         return entry
     entry = deepcopy(entry)
-    # The entry keeps the bare `spec`. If no entry were left, Kubernetes would give all fields to a manager
-    # of its own, `before-first-apply`.
+    # The entry keeps the bare `spec`. If no entry were left, Kubernetes would give all fields to the manager
+    # `before-first-apply`.
     if fields := _fields(entry, ["f:spec"]):
         fields.clear()
     # `kubectl apply --server-side` would take over all that this annotation's manager has, and remove it.
