@@ -58,6 +58,10 @@ _REPORT_TIMEOUT_S: Final = 2.0
 #: Check only at every Nth status poll whether another fence or an alarm blocks the source's writes.  In etcd,
 #: each check costs a Raft entry.
 _TICKS_PER_FENCE_CHECK: Final = 4
+_LEVEL_TOO_LOW: Final = (
+    "the new cluster needs feature level 2 to follow a source.  Remove a lower --max-feature-level from its"
+    " members, and try again once all have run for their --feature-level-delay (15 minutes by default)"
+)
 
 log = logging.getLogger(__name__)
 
@@ -262,6 +266,8 @@ class Follower:
     async def _attach(self, history_check: HistoryCheck) -> tuple[Steps, FollowState]:
         source = history_check.source
         status = await self._checked_status()
+        if not status.has_level_2:
+            raise FollowError(_LEVEL_TOO_LOW)
         await prefer_voter(self._target)
         header = await current(source)
         # Clusters that were started with the same flags share an ID, so the ID alone proves nothing.  A new
@@ -293,12 +299,9 @@ class Follower:
             auth=auth,
             scratch=self._scratch,
         )
-        # Only a target with feature level 2 stores quotas and the source's history ID.
-        reader.emits_quotas = status.has_level_2
         # The target's quota rules are unknown, so the first poll must send the source's.
         reader.emitted_quotas = None
-        if status.has_level_2:
-            await history_check.store_mark(steps, revision)
+        await history_check.store_mark(steps, revision)
         feed = self._forwarder.feed = Feed(reader, steps, revision)
         try:
             await until_one_fails(
@@ -322,7 +325,7 @@ class Follower:
     async def _serve_switches(self, history_check: HistoryCheck, steps: Steps, feed: Feed) -> None:
         """Poll the target for a request to switch, and carry it out.
 
-        The same loop lifts stale fences, looks for other fences, and enables quotas once they are supported.
+        The same loop lifts stale fences, and looks for other fences.
         """
         source = history_check.source
         await feed.sync()
@@ -330,10 +333,7 @@ class Follower:
         self._backoff.reset()
         log.info("following at revision %d", feed.revision)
         for tick in count():
-            status = await self._checked_status()
-            state = status.state
-            if status.has_level_2:
-                feed.allow_quotas()
+            state = (await self._checked_status()).state
             if self._is_source_blocked or tick % _TICKS_PER_FENCE_CHECK == 0:
                 await self._check_other_fences(source, state)
             if _has_stale_fence(state):

@@ -3,8 +3,6 @@
 A source that was restored or recreated reuses revisions for other data.  To detect that, the standby stores a
 mark: the IDs of the source's history and term.  A fill copies a snapshot of the source.  A refill does that
 again, if the source has compacted revisions that the copy lacks.
-
-Only a standby with feature level 2 can store a mark.
 """
 
 import asyncio
@@ -75,12 +73,9 @@ class HistoryCheck:
     def new_attempt(self, status: FollowStatusResponse) -> int:
         """Return a random ID for the next attempt to follow the source.
 
-        A resumed fill may mix data from two histories, so the standby must not be promoted until its copy has
-        been compared with the source.  A standby below feature level 2 has no field to record that, so the
-        ID's top bit (`control.UNCHECKED`) serves as the flag.
+        If the stored ID has the bit `control.UNCHECKED`, the new one keeps it until the copy is proven.
         """
-        resumes = status.state.phase == FollowState.FILLING and not status.has_level_2
-        is_unchecked = resumes or (status.state.attempt > control.UNCHECKED and not self.is_proven)
+        is_unchecked = status.state.attempt > control.UNCHECKED and not self.is_proven
         return control.new_id() + (control.UNCHECKED if is_unchecked else 0)
 
     async def prepare(self, steps: Steps, status: FollowStatusResponse) -> None:
@@ -104,9 +99,7 @@ class HistoryCheck:
         return (await steps.send(FollowRequest(step=FollowRequest.NOTE, source_mark=mark))).state
 
     async def store_marks_forever(self, steps: Steps, feed: Feed) -> None:
-        """Call `store_mark` periodically and after each new term, once the standby has feature level 2."""
-        while not (await control.status(self._target)).has_level_2:
-            await asyncio.sleep(_POLL_INTERVAL_S)
+        """Call `store_mark` periodically and after each new term."""
         while True:
             state = await self.store_mark(steps, feed.revision)
             for _ in range(_POLLS_PER_MARK if state.synced_ms else 1):
@@ -174,15 +167,10 @@ class HistoryCheck:
         self, steps: Steps, status: FollowStatusResponse, digests: set[int] | None = None
     ) -> None:
         revision = status.header.revision
-        if not status.has_level_2 and revision not in (1, self._replaces_at):
-            raise OtherSourceError(
-                "the source has compacted revisions that the copy lacks.  Below feature level 2, the copy is"
-                " lost if the source fails during a resync",
-                replaceable_at=revision,
-            )
         mark = (await self._source_mark()).encode()
-        stages = status.has_level_2 and revision > 1
-        await fill(self.source, steps, revision, self._scratch, mark=mark, stages=stages, digests=digests)
+        await fill(
+            self.source, steps, revision, self._scratch, mark=mark, stages=revision > 1, digests=digests
+        )
 
     async def _source_mark(self, revision: int = 0) -> Mark:
         """Return a mark with only the history and term IDs.  The standby already knows the other fields."""
@@ -218,6 +206,5 @@ async def has_missed_users(source: Client, status: FollowStatusResponse) -> bool
 
     A fenced source refuses writes of keys, but still allows removals, such as deleting a user.
     """
-    # Below feature level 2, the auth revision at the switch is not stored.  Use the cluster's current auth
-    # revision, which is at least as high.
+    # A switch below feature level 2 stored no auth revision.  The cluster's current one is at least as high.
     return await auth_revision_of(source) > (_stored_mark(status.state).auth_revision or status.auth_revision)

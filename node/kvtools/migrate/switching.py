@@ -10,7 +10,6 @@ import logging
 from typing import Final, NamedTuple
 
 from kvclient._services.client import Client
-from kvclient._services.follow import control
 from kvclient._services.follow.errors import FollowError
 from kvclient.errors import CompactedError, FutureRevisionError, KvClientError
 from kvclient.keys import everything
@@ -86,7 +85,6 @@ class Switch:
         fence = Fence(source, state.switch_id, self._alarm_owners)
         await fence.check_in_charge()
         await feed.sync(is_whole=True)
-        feed.check_quotas()
         compares_again = False
         if not state.skips_hash:
             took_s = await compare(source, steps.target, feed)
@@ -103,8 +101,8 @@ class Switch:
             # No timeout here: a cancelled request could still raise the alarm after `lift_fence` has looked
             # for it, and the alarm would stay.
             await fence.put_up(",".join(steps.target.endpoints))
-            # Record in the standby that this switch has raised the alarm.  That needs feature level 2.
-            if state.switch_id in self._alarm_owners and (await control.status(steps.target)).has_level_2:
+            # Record in the standby that this switch has raised the alarm.
+            if state.switch_id in self._alarm_owners:
                 await steps.send(FollowRequest(step=FollowRequest.NOTE, switch_id=state.switch_id))
             async with asyncio.timeout_at(paused_s + self._max_pause_s):
                 revision = (await current(source)).revision
@@ -114,7 +112,6 @@ class Switch:
                 # promoted with a lease that has ended at the source.
                 await feed.reach(revision)
                 await feed.sync()
-                feed.check_quotas()
                 if compares_again and await compare(source, steps.target, feed) is None:
                     raise FollowError("the hashes can't be compared, because the compaction revisions differ")
                 await fence.confirm(revision)

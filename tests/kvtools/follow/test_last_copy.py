@@ -62,11 +62,11 @@ async def keys_of(client: Client) -> list[bytes]:
     return [pair.key for pair in (await client.range(everything(), is_serializable=True)).kvs]
 
 
-@pytest.mark.parametrize(("kind", "level"), [("kvnode", "2"), ("etcd", "2"), ("kvnode", "1")])
+@pytest.mark.parametrize("kind", ["kvnode", "etcd"])
 async def test_only_a_person_gives_up_the_copy_of_a_wiped_source(
-    start: Start, connect: Connect, kind: str, level: str
+    start: Start, connect: Connect, kind: str
 ) -> None:
-    old, new = start(kind), start(max_feature_level=level)
+    old, new = start(kind), start()
     source, target = connect(old), connect(new)
     await source.put("order", "1")
     async with following(source, target) as follower:
@@ -142,11 +142,10 @@ async def test_an_interrupted_refill_leaves_a_whole_copy(
     assert (state.phase, state.staged_steps, await keys_of(target)) == (FollowState.SWITCHED, 0, left)
 
 
-@pytest.mark.parametrize("level", ["1", "2"])
 async def test_an_interrupted_first_fill_goes_on_only_with_the_same_history(
-    start: Start, connect: Connect, level: str
+    start: Start, connect: Connect
 ) -> None:
-    old, first, second = start("etcd"), start(max_feature_level=level), start(max_feature_level=level)
+    old, first, second = start("etcd"), start(), start()
     source = connect(old)
     await write_and_compact(source, "a", "b", value=bytes(300_000))
     for new in (first, second):
@@ -163,6 +162,49 @@ async def test_an_interrupted_first_fill_goes_on_only_with_the_same_history(
         await Follower(source, connect(second)).run()
     with pytest.raises(FollowError, match="data is incomplete"):
         await control.force_switch(connect(second))
+
+
+@pytest.mark.parametrize("is_same", [True, False])
+async def test_a_doubt_that_was_stored_below_level_2_still_counts(
+    start: Start, connect: Connect, is_same: bool
+) -> None:
+    old = start("level-1")
+    source, target = connect(old), connect(start())
+    await source.put("order", "1")
+    async with following(source, target):
+        pass
+    state = (await control.status(target)).state
+    attach = FollowState(source_id=state.source_id, follower=1, attempt=control.UNCHECKED + 1)
+    await control.step(target, FollowRequest(step=FollowRequest.ATTACH, attempt=state.attempt, attach=attach))
+    with pytest.raises(FollowError, match="no replicator has verified"):
+        await control.force_switch(target)
+    if is_same:
+        async with following(source, target):
+            pass
+        assert (await control.force_switch(target)).was_forced
+    else:
+        await restart(old, wipes=True)
+        await source.put("other", "1")
+        with pytest.raises(OtherSourceError, match="the copy is unusable"):
+            await Follower(source, target).run()
+
+
+async def test_a_cluster_below_level_2_follows_once_it_does_as_told(start: Start, connect: Connect) -> None:
+    source, new = connect(start()), start("level-1", feature_level_delay="0s")
+    target = connect(new)
+    await source.put("order", "1")
+    with pytest.raises(FollowError, match=r"needs feature level 2.*Remove a lower --max-feature-level"):
+        await Follower(source, target).run()
+    assert (await control.status(target)).state.phase == FollowState.NONE
+
+    async def has_level() -> bool:
+        return (await control.status(target)).has_level_2
+
+    del new[0].flags["max-feature-level"]
+    await restart(new)
+    await eventually(has_level, "the members raise the level")
+    async with following(source, target):
+        assert await keys_of(target) == [b"order"]
 
 
 @pytest.mark.nightly
@@ -205,15 +247,12 @@ async def test_a_refill_that_exceeds_the_quota_never_begins(start: Start, connec
     assert await keys_of(target) == [b"old"]
 
 
-@pytest.mark.parametrize("level", ["1", "2"])
-async def test_a_restart_does_not_make_the_copy_look_fresh(
-    start: Start, connect: Connect, level: str
-) -> None:
-    old, new = start(), start(max_feature_level=level)
+async def test_a_restart_does_not_make_the_copy_look_fresh(start: Start, connect: Connect) -> None:
+    old, new = start(), start()
     target = connect(new)
 
     async def has_noted() -> bool:
-        return level == "1" or (await control.status(target)).state.synced_ms > 0
+        return (await control.status(target)).state.synced_ms > 0
 
     async with following(connect(old), target):
         await eventually(has_noted, "the cluster stores when it was up to date")
@@ -222,7 +261,7 @@ async def test_a_restart_does_not_make_the_copy_look_fresh(
     await restart(new)
     age_s = time.time() - lost_s
     found = await control.status(target)
-    assert level == "1" or found.lag_s >= age_s
+    assert found.lag_s >= age_s
     shown = json.loads((await kvctl(new, "migrate", "switch", "--force", "-w", "json")).stdout)
-    assert (shown["was_forced"], shown["is_lag_known"]) == (True, level == "2")
+    assert (shown["was_forced"], shown["is_lag_known"]) == (True, True)
     assert shown["lag_s"] >= found.lag_s

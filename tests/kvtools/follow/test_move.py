@@ -232,7 +232,7 @@ async def test_a_revision_that_deletes_many_keys_shows_whole(
 
 @pytest.mark.impatient
 async def test_only_a_new_cluster_follows_and_it_can_wait_for_that(start: Start, connect: Connect) -> None:
-    old, new = start(max_feature_level="1"), start(wait_for_fill="true")
+    old, new = start(), start(wait_for_fill="true")
     source, target = connect(old), connect(new)
     for call in (target.put("key", "1"), target.lease.grant(60, timeout_s=1), target.lease.list(timeout_s=1)):
         with pytest.raises(KvClientError, match="has not finished its initial sync"):
@@ -246,7 +246,11 @@ async def test_only_a_new_cluster_follows_and_it_can_wait_for_that(start: Start,
     with pytest.raises(FollowError, match="only a new cluster can follow, but this one is at revision 2"):
         async with following(connect(old), connect(old)):
             pass
-    assert "kvnode_cluster_feature_level 0" in old[0].http_get("/metrics")[1]
+    held = start("level-1")
+    await connect(held).put("key", "1")
+    with pytest.raises(FollowError, match="only a new cluster can follow"):
+        await control.step(connect(held), FollowRequest(step=FollowRequest.ATTACH))
+    assert "kvnode_cluster_feature_level 0" in held[0].http_get("/metrics")[1]
 
     async with following(connect(old), connect(new)):
         assert (await control.switch(target)).phase == FollowState.SWITCHED

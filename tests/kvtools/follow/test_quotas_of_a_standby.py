@@ -6,7 +6,6 @@ import pytest
 from kvclient import QuotaExceededError
 from kvclient._services.client import Client
 from kvclient._services.follow import control
-from kvclient._services.follow.errors import FollowError
 from kvtest.chaos.quotas import counted_usage
 from kvtest.following import following
 from kvtest.processes import ClusterProcesses
@@ -30,16 +29,3 @@ async def test_quotas_survive_a_switch(
     assert (await counted_usage(target)).usages == (await source.quotas.usage()).usages
     with pytest.raises(QuotaExceededError):
         await target.put("a/3", "v")
-
-
-async def test_a_switch_that_would_lose_quotas_is_refused(
-    start: Callable[..., ClusterProcesses], connect: Callable[..., Client]
-) -> None:
-    source, target = connect(start()), connect(start(max_feature_level="1"))
-    await source.quotas.set("a/", max_keys=2)
-    await source.put("a/1", "v")
-    async with following(source, target):
-        with pytest.raises(FollowError, match="the source has quotas"):
-            await control.switch(target)
-        await source.quotas.delete("a/")
-        await control.switch(target)
