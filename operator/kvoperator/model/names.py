@@ -178,13 +178,11 @@ ANNOTATION_AUTHORITIES_CHANGED: Final = f"{GROUP}/authorities-changed"
 ANNOTATION_HANDOVERS: Final = f"{GROUP}/handovers"
 """On the operator's Lease: how often in a row its holders gave it up because they reached no cluster."""
 
-# What the operator keeps so that it can be rolled back
+# What tells a cluster from one that 0.1.0 created
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
-"""On a KVCluster, its pods and PVCs. Without it, the previous release turns TLS between members off."""
+"""On a KVCluster, its pods and PVCs. Without it, the spec gets the quota of 0.1.0."""
 ANNOTATION_RESPECT_POLICIES: Final = f"{GROUP}/respect-policies"
-"""On a KVCluster and its NetworkPolicy. Without it, the previous release lets every client in."""
-ANNOTATION_INSTALLED_VERSION: Final = f"{GROUP}/installed-version"
-"""On the operator's Lease. Without it, the previous release doesn't enforce consent."""
+"""On a KVCluster and its NetworkPolicy. Without it, the spec may get `allowedClients: []`."""
 
 DEFAULTS_MARK: Final = {ANNOTATION_DEFAULTS: "0.2.0"}
 POLICIES_MARK: Final = {ANNOTATION_RESPECT_POLICIES: "true"}

@@ -2410,7 +2410,7 @@ spec:
                         description: >-
                           When the condition's status last changed. For Available, only changes from and to True
                           count.
-    # Not served. Objects may still be stored in this version, and a rollback stores them in it again.
+    # Not served. Objects may still be stored in this version.
     - name: v1alpha1
       served: false
       storage: false

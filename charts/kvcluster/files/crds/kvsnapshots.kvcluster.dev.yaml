@@ -329,7 +329,7 @@ spec:
                         type: string
                         format: date-time
                         description: When the condition's status last changed.
-    # Not served. Objects may still be stored in this version, and a rollback stores them in it again.
+    # Not served. Objects may still be stored in this version.
     - name: v1alpha1
       served: false
       storage: false
