@@ -1,7 +1,10 @@
 """Extracts keys from the first bytes of a request, for log messages.  It returns no value or password."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
+
+from kvnode.base.proto_fields import fields
 
 __all__ = ["keys_in"]
 
@@ -32,34 +35,15 @@ def keys_in(path: str, beginning: bytes) -> list[str]:
 
 
 def _keys(message: str, data: bytes, depth: int) -> Iterator[str]:
-    fields, bounds = _FIELDS.get(message, {}), {}
-    for number, content in _contents(data):
-        name = fields.get(number)
-        if name in ("key", "range_end"):
-            bounds[name] = repr(content[:KEY_BYTES])[2:-1]
-        elif name is not None and depth < MAX_DEPTH:
-            yield from _keys(name, content, depth + 1)
+    names, bounds = _FIELDS.get(message, {}), {}
+    with suppress(ValueError):
+        for number, content in fields(data, may_be_cut=True):
+            name = names.get(number)
+            if name is None or isinstance(content, int):
+                continue
+            if name in ("key", "range_end"):
+                bounds[name] = repr(content[:KEY_BYTES])[2:-1]
+            elif depth < MAX_DEPTH:
+                yield from _keys(name, content, depth + 1)
     if bounds:
         yield " .. ".join(bounds.values())
-
-
-def _contents(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the length-delimited protobuf fields.  All other fields of these requests are varints."""
-    at = 0
-    while at < len(data):
-        tag, at = _varint(data, at)
-        size, at = _varint(data, at)
-        if tag & 7 == 2:
-            yield tag >> 3, data[at : at + size]
-            at += size
-        elif tag & 7:
-            return
-
-
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    number = 0
-    for place, octet in enumerate(data[at : at + 10]):
-        number |= (octet & 0x7F) << 7 * place
-        if octet < 0x80:
-            return number, at + place + 1
-    return 0, len(data)

@@ -17,6 +17,7 @@ Our files have one more bucket, which etcd ignores: ``kvcluster`` has the histor
 import struct
 from typing import Final
 
+from kvnode.base.proto_fields import fields
 from kvnode.mvcc.records import varint
 from kvnode.storage.keyspace import meta_key
 
@@ -65,26 +66,21 @@ def revision_bytes(main: int) -> bytes:
 
 
 def encode_lease(lease_id: int, ttl_s: int, remaining_s: int) -> bytes:
-    fields = ((b"\x08", lease_id), (b"\x10", ttl_s), (b"\x18", remaining_s))
-    return b"".join(tag + varint(number) for tag, number in fields if number)
+    tagged = ((b"\x08", lease_id), (b"\x10", ttl_s), (b"\x18", remaining_s))
+    return b"".join(tag + varint(number) for tag, number in tagged if number)
 
 
 def decode_lease(data: bytes) -> tuple[int, int, int]:
     """Return ID, TTL and remaining time, as unsigned numbers.
 
     Raises:
-        ValueError: The message is too long or incomplete, or has a field that is not a varint.
+        ValueError: The message is too long or incomplete, or has a field that is not a number.
     """
     if len(data) > 100:
         raise ValueError("too long")
-    numbers, number, shift = [], 0, 0
-    for byte in data:
-        number |= (byte & 0x7F) << shift
-        shift += 7
-        if byte < 0x80:
-            numbers.append(number)
-            number = shift = 0
-    fields = dict(zip(numbers[::2], numbers[1::2], strict=True))
-    if shift or any(tag & 7 for tag in fields):
-        raise ValueError("not only numbers")
-    return fields.get(0x08, 0), fields.get(0x10, 0), fields.get(0x18, 0)
+    numbers = {}
+    for number, content in fields(data):
+        if isinstance(content, bytes):
+            raise ValueError("not only numbers")
+        numbers[number] = content
+    return numbers.get(1, 0), numbers.get(2, 0), numbers.get(3, 0)

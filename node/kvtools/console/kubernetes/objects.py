@@ -12,8 +12,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
+from kvnode.base.proto_fields import fields
+
 from kvtools.console.documents import exact_float
-from kvtools.console.kubernetes.wire import by_number, fields, guessed, signed
+from kvtools.console.kubernetes.wire import by_number, guessed, signed
 
 __all__ = ["CBOR_MAGIC", "MAGIC", "decode"]
 
