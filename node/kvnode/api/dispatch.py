@@ -6,6 +6,8 @@ While auth is on, a unary call takes these steps first.  A stream takes only ste
 2. A large request is authenticated before it is parsed, because parsing may take tens of milliseconds.
 3. If the method's policy asks for it, the member catches up to see whether the credentials are still valid.
 
+While auth seems to be off, only a change that can't be checked when it is applied takes step 3.
+
 One wrapper does all this, because each extra wrapper would add a function call to every request.
 """
 
@@ -43,6 +45,7 @@ def dispatched(gate: Gate, method: Method, token: Token) -> Method:
 def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
     member = gate.member
     is_admin = token is not Token.LOCAL
+    is_unchecked_later = token is Token.CONFIRMED_WITH_ROLES
 
     def caught_up(payload: bytes, call: UnaryCall, error: KvError | None) -> None:
         if error is None:
@@ -64,6 +67,10 @@ def _unary(gate: Gate, token: Token, handler: UnaryHandler) -> UnaryHandler:
                     return
             elif gate.awaits_login and not call.common_name:
                 raise LoginAwaitedError
+            elif is_unchecked_later and not has_caught_up:
+                gate.check_service(call)
+                member.consensus.linearizable(partial(caught_up, payload, call), is_urgent=True)
+                return
             handler(payload, call)
         except DecodeError as error:
             # grpc-go's text

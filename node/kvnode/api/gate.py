@@ -22,7 +22,7 @@ from kvnode.api.load.cost import CALL_US, READ_BYTES_PER_US, REQUEST_US, Correct
 from kvnode.api.load.flow import USER, Flow, host_of
 from kvnode.api.load.usage import EXTRA_WORK, OTHER, Meter
 from kvnode.api.load.window import Slot
-from kvnode.api.policy import Access, Policy, Rpc, descriptor_of
+from kvnode.api.policy import Access, Policy, Rpc, Token, descriptor_of
 from kvnode.api.port import Call, UnaryCall, UnaryMethod, ask_to_reconnect
 from kvnode.apply.applier import Applier
 from kvnode.apply.following import FillingError
@@ -338,11 +338,14 @@ class Gate:
 
         async def answer(request: Message, call: UnaryCall, client: bytes, size_bytes: int) -> None:
             data = b""
+            was_open = not self.applier.auth.is_enabled
             try:
                 correction: Correction | None = None
                 if self.admission.calls.waiting.count or self._turn.is_over():
                     correction = await self.take_turn(self.flow(call), request_type)
                 response = await self.charged(serve(request, call), client, correction)
+                if was_open and policy.token is Token.LOCAL:
+                    self.admit(call, policy.access)  # a read may have found that auth is on
                 if has_header:
                     # All responses have it in the same field, so one type can stand for all.
                     self.fill(cast(PutResponse, response).header, has_revision=has_revision)

@@ -35,8 +35,8 @@ class Token(Enum):
     #: notice an outdated token.
     CONFIRMED = auto()
     #: Like CONFIRMED, but the member also catches up for a caller with a certificate, who may have lost the
-    #: root role.  This is for changes whose log entries name no caller, and so can't be checked when they are
-    #: applied.
+    #: root role, and while auth is off, because it may have been turned on.  This is for changes whose log
+    #: entries name no caller, and so can't be checked when they are applied.
     CONFIRMED_WITH_ROLES = auto()
 
 

@@ -500,6 +500,38 @@ async def test_a_lagging_member_catches_up_before_root_administers(simple: Secur
             assert await verdict(simple, case, old) == INVALID, path
 
 
+async def test_a_lagging_member_lets_nobody_in_once_it_has_asked_the_cluster(simple: SecuredMember) -> None:
+    """Auth is on in the cluster, and the member learns that with its next read or write."""
+    local = simple.member
+    propose, linearizable = local.propose, local.linearizable
+
+    def turn_auth(kind: CommandKind) -> None:
+        propose(kind, b"", lambda _: None, MEMBER)
+
+    def lagging(ask: Callable[..., None]) -> Callable[..., None]:
+        def catch_up(*arguments: object, **options: object) -> None:
+            turn_auth(CommandKind.AUTH_ENABLE)
+            ask(*arguments, **options)
+
+        return catch_up
+
+    local.propose, local.linearizable = lagging(propose), lagging(linearizable)
+    # These would reach the leader, which checks no caller.
+    for case in CASES:
+        if (case.path.startswith(CLUSTER) and case.access == ROOT) or case.what.startswith("keys"):
+            turn_auth(CommandKind.AUTH_DISABLE)
+            assert await verdict(simple, case, ()) == EMPTY, case
+    let_in = []
+    for case in CASES:
+        if case.access == ANYBODY or "History" in case.path or case.path == FOLLOW + "Step":
+            continue  # this member has no history and no source
+        turn_auth(CommandKind.AUTH_DISABLE)
+        if await verdict(simple, case, ()) == LET_IN and local.applier.auth.is_enabled:
+            let_in.append((case.path, case.what))
+    # Apply asks for no permission there, and could do so only with a new feature level.
+    assert let_in == [(LEASE + "LeaseRevoke", "without keys")]
+
+
 async def test_an_open_watch_ends_without_its_permission_and_no_new_one_starts(
     simple: SecuredMember,
 ) -> None:

@@ -118,6 +118,9 @@ class LeaseService:
         Its keys are returned only to callers who may read them all.
         """
         member = self._member
+        if request.keys and not member.applier.auth.is_enabled:
+            # The leader answers with its own keys, and may know that auth has been turned on.
+            await member.consensus.confirm_linearizable(may_be_early=True)
         caller = self._gate.caller(call) or ANONYMOUS
         auth_revision = member.applier.auth.revision
         if request.keys:
