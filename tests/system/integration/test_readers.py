@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from datetime import datetime
 
@@ -182,9 +183,10 @@ async def test_a_reader_without_space_stops_only_its_own_clients_and_can_continu
 
     members[0].kill()
     full.flags |= {"disk-reserve-bytes": "0", "quota-backend-bytes": "0", "force-new-cluster": "true"}
+    full.flags["force-new-cluster-time"] = str(int(time.time()) + 1)
     full.restart()
     async with Client(full.client_url, timeout_s=DEADLINE_S) as client:
-        await client.put("alone", "now")
+        assert (await client.put("alone", "now")).header.revision > 10**9, "no revision is used again"
         (only,) = (await client.cluster.list_members()).members
         assert (only.isReader, only.isLearner) == (False, False)
 
