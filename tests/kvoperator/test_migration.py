@@ -82,6 +82,18 @@ async def test_a_production_cluster_is_taken_over_whole():
             assert after[key]["metadata"].get(field) == obj["metadata"].get(field), key
 
 
+async def test_nothing_is_taken_from_a_cluster_of_0_11_0():
+    world = released.load("dad3bbbc-production")
+    world.restart_operator()
+    running, accounts, secret = pods(world), deepcopy(vars(world.accounts)), read_secret(world, "shop")
+    spec = deepcopy(the_cluster(world)["spec"])
+    await turns(world, 30)
+    assert world.condition("Ready")["reason"] == user_condition(world)["reason"] == "AllGood"
+    assert (pods(world), vars(world.accounts), the_cluster(world)["spec"]) == (running, accounts, spec)
+    assert read_secret(world, "shop") == secret | {"KVCLUSTER_HOST": secret["host"], "KVCLUSTER_PORT": "2379"}
+    assert not events(world, "type", "Warning")
+
+
 async def test_a_finished_snapshot_is_written_once_and_keeps_its_result():
     world = load(PRODUCTION)
     before = deepcopy(world.kube.find(SNAPSHOTS, NAMESPACE, "daily")["status"])

@@ -19,6 +19,7 @@ __all__ = [
     "SecretNotes",
     "change_time",
     "digest_of",
+    "former_entries",
     "is_own",
     "notes_of",
     "prefixes_of",
@@ -100,6 +101,15 @@ def prefixes_of(user: Manifest, spec: UserSpec, live: Manifest | None) -> dict[s
     return choose_prefixes(spec, entries, user.get("status") or {})
 
 
+def former_entries(live: Manifest | None, spec: UserSpec) -> list[str]:
+    """The entries of 0.11.0 that the Secret still has. They stay, because a running program may read them.
+
+    No other Secret gets them: as variables, they override an application's own settings.
+    """
+    renamed = (*notes_of(live).keys.values(), *spec.keys.values())
+    return [name for name in ("host", "port") if name in content_of(live) and name not in renamed]
+
+
 def change_time(secret: Manifest | None) -> float:
     """When the Secret last got new credentials; 0 if that is unknown."""
     annotations = (secret or {}).get("metadata", {}).get("annotations") or {}
@@ -136,8 +146,11 @@ def user_secret(
     for variable, name in _FILES.items():
         if name in values:
             content[variable] = f"{spec.mount_path}/{spec.keys[name]}".encode()
-    content.setdefault("KVCLUSTER_HOST", values["endpoints"].rpartition(b"/")[2].partition(b":")[0])
-    content.setdefault("KVCLUSTER_PORT", b"%d" % names.CLIENT_PORT)
+    host = values["endpoints"].rpartition(b"/")[2].partition(b":")[0]
+    address = {"host": host, "port": b"%d" % names.CLIENT_PORT}
+    for name, value in address.items():
+        content.setdefault(f"KVCLUSTER_{name.upper()}", value)
+    content |= {name: address[name] for name in former_entries(live, spec)}
     for entry, prefix in prefixes_of(user, spec, live).items():
         content.setdefault(entry, prefix.encode())
     written = {name: value for name, value in asdict(notes).items() if value or name not in _OPTIONAL_NOTES}

@@ -56,6 +56,7 @@ from kvoperator.user.rotation import (
 from kvoperator.user.secret import (
     SecretNotes,
     digest_of,
+    former_entries,
     is_own,
     prefixes_of,
     user_secret,
@@ -71,6 +72,10 @@ __all__ = ["UserSync"]
 _WAITS: Final = (Reason.CLUSTER_NOT_READY, Reason.AUTHENTICATION_OFF, Reason.QUOTA_PENDING, Reason.PENDING)
 _SHOW_DRIFT_S: Final = 3600.0
 """How long `kubectl get` shows that a password was reset: as long as Kubernetes keeps the Event."""
+_FORMER_ENTRIES_ADVICE: Final = (
+    ". A new Secret won't have the keys host and port. Make programs read KVCLUSTER_HOST and KVCLUSTER_PORT, "
+    "and then remove the two old keys"
+)
 
 
 @dataclass(slots=True)
@@ -428,6 +433,7 @@ class UserSync:
         if rotation := self._rotation(status, login):
             message += lasting_credentials(spec, login)
         message += prefix_advice(spec, fields.get("prefix")) + restart_advice(fields)
+        message += _FORMER_ENTRIES_ADVICE * bool(former_entries(secret, spec))
         await write_status(self.tools, self.user, reason, message, fields, rotation=rotation)
         return reason
 

@@ -390,8 +390,16 @@ async def test_a_renamed_key_is_not_overwritten_by_the_host(world: World) -> Non
     assert read_secret(world, "shop")["KVCLUSTER_HOST"] == "http://demo.apps.svc:2379"
 
 
-async def test_the_host_and_port_of_the_last_release_leave_the_secret(world: World) -> None:
+async def test_the_host_and_port_of_the_last_release_stay_until_somebody_removes_them(world: World) -> None:
+    def remove_them(secret: dict) -> None:
+        del secret["data"]["host"], secret["data"]["port"]
+
     before = read_secret(world, "shop")
-    set_secret(world, "shop", {"host": "demo.apps.svc", "port": "2379"})
+    set_secret(world, "shop", {"host": "outdated", "port": "2379"})
     await turns(world, 2)
+    assert read_secret(world, "shop") == before | {"host": "demo.apps.svc", "port": "2379"}
+    assert "Make programs read KVCLUSTER_HOST" in user_condition(world)["message"]
+    world.kube.update(SECRETS, world.kube.find(SECRETS, NAMESPACE, "shop"), remove_them)
+    await turns(world, 2)
+    assert "KVCLUSTER_HOST" not in user_condition(world)["message"]
     assert read_secret(world, "shop") == before
