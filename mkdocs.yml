@@ -142,4 +142,5 @@ nav:
       - docs/reference/audit-log-and-json.md
       - docs/reference/compatibility.md
       - CHANGELOG.md
+      - docs/reference/older-releases.md
       - CONTRIBUTING.md

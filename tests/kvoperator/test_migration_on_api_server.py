@@ -3,10 +3,11 @@
 import pytest
 import yaml
 from kvoperator.cluster.migration import readable
-from kvtest.documents import ROOT
+from kvtest.documents import ROOT, blocks
 from kvtest.operator import released
 from kvtest.operator.apiserver import BINARIES, binaries_present, running_api_server
-from kvtest.operator.installed import call, operator_of
+from kvtest.operator.installed import RefusedError, call, operator_of
+from kvtest.plugin import Plugin
 from kvtest.released.checkouts import unpack
 from kvtest.waiting import wait_until
 
@@ -86,9 +87,43 @@ def test_each_old_name_is_refused_with_the_new_one(api_server, validation):
     api_server.request("DELETE", existing)
 
 
-@pytest.mark.skipif(
+NEEDS_HELM = pytest.mark.skipif(
     not (binaries_present() and (BINARIES / "helm").exists()), reason="needs the test cluster's tools"
 )
+
+
+@NEEDS_HELM
+def test_a_helm_release_with_the_old_version_has_a_way_out(tmp_path):
+    def upgrade_store(version, spec):
+        metadata = {"name": "store"}
+        cluster = {"apiVersion": f"kvcluster.dev/{version}", "kind": "KVCluster", "metadata": metadata}
+        (chart / "templates/cluster.yaml").write_text(yaml.safe_dump(cluster | {"spec": spec}))
+        call(server, "helm", "upgrade", "--install", "store", chart)
+
+    chart = tmp_path / "store"
+    (chart / "templates").mkdir(parents=True)
+    (chart / "Chart.yaml").write_text("{apiVersion: v2, name: store, version: 1.0.0}")
+    (way_out,) = (one.text for one in blocks("sh") if "sh.helm.release" in one.text)
+    with running_api_server() as server:
+        call(server, "helm", "install", "kvcluster", unpack("ef515926", tmp_path) / "charts/kvcluster")
+        old_path = path_of("kvclusters", "", "v1alpha1")
+        wait_until(lambda: server.request("GET", old_path)[0] == 200, what="the CRDs are served")
+        upgrade_store("v1alpha1", {"replicas": 3, "image": {"tag": "0.10.0"}})
+        uid = server.request("GET", path_of("kvclusters", "store"))[1]["metadata"]["uid"]
+        call(server, "helm", "upgrade", "kvcluster", ROOT / "charts/kvcluster")
+        wait_until(lambda: server.request("GET", old_path)[0] == 404, what="v1alpha1 is gone")
+        with pytest.raises(RefusedError, match="no matches for kind"):
+            upgrade_store("v1beta1", {"replicas": 3, "version": "0.10.0"})
+
+        commands = f"cd {tmp_path}\n" + way_out.replace("RELEASE.v3", "store.v1")
+        done = Plugin(tmp_path, server.kubeconfig()).shell(commands)
+        assert done.code == 0, done.error_text
+        upgrade_store("v1beta1", {"replicas": 5, "version": "0.10.0"})
+        cluster = server.request("GET", path_of("kvclusters", "store"))[1]
+        assert (cluster["metadata"]["uid"], cluster["spec"]["replicas"]) == (uid, 5)
+
+
+@NEEDS_HELM
 def test_objects_outlast_an_upgrade_and_a_rollback(tmp_path):
     def helm(*arguments):
         call(server, "helm", *arguments)

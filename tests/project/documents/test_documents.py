@@ -44,6 +44,8 @@ ON_KUBERNETES = (
     "helm uninstall kvcluster -n kvcluster-system",
     # CHANGELOG.md, which tests/kvoperator/test_on_api_server.py runs
     "kubectl get kvclusters,kvusers,kvsnapshots,statefulsets,pods -A \\",
+    # older-releases.md, which tests/kvoperator/test_migration_on_api_server.py runs
+    "kubectl get secret sh.helm.release.v1.RELEASE.v3 -o jsonpath='{.data.release}' | base64 -d | base64 -d | gunzip |",  # noqa: E501
     # chart-for-a-cluster.md, which tests/system/e2e/test_chart.py runs
     "helm install demo charts/kvstore -f store-values.yaml",
     # production.md, which tests/system/e2e/test_production.py runs
