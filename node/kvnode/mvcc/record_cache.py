@@ -5,7 +5,9 @@ main and sub-revision in one integer.  There are two queues, and each evicts its
 
 - The latest record of each *busy* key, which is a key that was updated lately.  The next update takes it for
   the event's ``prev_kv``, and passes its size to the journal, a list of changes for the next compaction.
-- Other records: the records of new keys, and records that were read.
+- Other records: records that were read, and those of new keys that ``current`` doesn't have whole.
+
+Behind these queues, ``current`` has the records of the live keys that aren't busy.
 
 Large values are kept in files outside LevelDB, so the *stored* form of their records has a reference in place
 of the value, and begins with a zero byte.  The cache has either form.  A reference takes little memory, and
@@ -19,6 +21,7 @@ from itertools import islice
 from typing import Final, TypeAlias
 
 from kvnode.base.dictionaries import shrink_if_sparse
+from kvnode.mvcc.current_records import CurrentRecords
 from kvnode.mvcc.journal import NEW_KEY, Journal, pack_sizes
 from kvnode.mvcc.revision import dict_key_of
 from kvnode.storage.values.references import stub_size
@@ -31,7 +34,7 @@ MAX_BYTES: Final = 16 * 2**20
 #: is written very often.
 _SMALL_BYTES: Final = 2048
 #: The memory overhead of a busy key, and of any other record, right after their dictionary was resized.
-_BUSY_OVERHEAD_BYTES: Final = 340
+_BUSY_OVERHEAD_BYTES: Final = 400
 _OTHER_OVERHEAD_BYTES: Final = 170
 #: A key is idle once this many times ``limit_bytes`` has passed through the cache since its last update.
 _IDLE_FACTOR: Final = 16
@@ -45,15 +48,21 @@ _CacheKey: TypeAlias = object
 class BusyKey:
     """A key, and its latest record."""
 
-    __slots__ = ("cached", "key", "sizes", "written_at")
+    __slots__ = ("cached", "key", "packed", "sizes", "stored", "written_at")
 
     def __init__(self, key: bytes) -> None:
         self.key = key
-        self.cached = b""
+        self.packed = 0
+        self.cached = self.stored = b""
         #: The record's sizes with and without a large value, from ``pack_sizes``.
         self.sizes = 0
         #: ``RecordCache._clock_bytes`` at its last write.
         self.written_at = 0
+
+    @property
+    def memory_bytes(self) -> int:
+        reference_bytes = 0 if len(self.stored) == len(self.cached) else len(self.stored)
+        return _BUSY_OVERHEAD_BYTES + len(self.key) + len(self.cached) + reference_bytes
 
 
 class RecordCache:
@@ -64,13 +73,15 @@ class RecordCache:
 
     def __init__(self) -> None:
         self.journal = Journal()
+        #: It has its own limit, and may lose records at any time.
+        self.current = CurrentRecords()
         self.limit_bytes = 0
         #: The two queues, oldest first.  A busy key is filed under the revision of its latest record.
         self._busy_keys: dict[_CacheKey, BusyKey] = {}
         self._other_records: dict[_CacheKey, bytes] = {}
         self._busy_bytes = self._other_bytes = 0
-        #: The records that the open batch has replaced or deleted.  Its transactions may still read them.
-        self._replaced_records: dict[_CacheKey, bytes] = {}
+        #: Records that have left the queues, or never entered them, during the open batch.  It may read them.
+        self._batch_records: dict[_CacheKey, bytes] = {}
         #: The size of all records that were ever written or read.  It serves as a clock.
         self._clock_bytes = 0
         self.resize(MAX_BYTES)
@@ -90,7 +101,11 @@ class RecordCache:
         busy = self._busy_keys.get(cache_key)
         if busy is not None:
             return busy.cached
-        return self._other_records.get(cache_key) or self._replaced_records.get(cache_key) or b""
+        return (
+            self._other_records.get(cache_key)
+            or self._batch_records.get(cache_key)
+            or self.current.get(packed)
+        )
 
     def get_many(self, versions: list[int]) -> list[bytes]:
         return [self.get(packed) for packed in versions]
@@ -101,8 +116,9 @@ class RecordCache:
         cache_key = _cache_key(packed)
         busy = self._busy_keys.get(cache_key)
         if busy is not None:
-            self._busy_bytes += len(cached) - len(busy.cached)
+            self._busy_bytes -= busy.memory_bytes
             busy.cached = cached
+            self._busy_bytes += busy.memory_bytes
         else:
             self._pop_other(cache_key)
             self._add_other(cache_key, cached)
@@ -113,7 +129,11 @@ class RecordCache:
         ``has_history`` is true if the key existed before, and its deletion isn't compacted yet.
         """
         self._clock_bytes += len(record)
-        self._add_other(_cache_key(packed), record if len(record) < _SMALL_BYTES else stored)
+        cached = record if len(record) < _SMALL_BYTES else stored
+        if self.current.add(packed, stored) and len(cached) == len(stored):
+            self._batch_records[_cache_key(packed)] = cached
+        else:
+            self._add_other(_cache_key(packed), cached)
         replaced_sizes = 0 if has_history else NEW_KEY
         self.journal.add(key, packed, _sizes(record, stored), replaced_sizes, is_key_shared=False)
 
@@ -125,23 +145,25 @@ class RecordCache:
         previous_key = _cache_key(previous)
         busy = self._busy_keys.pop(previous_key, None)
         if busy is None:
-            replaced = self._pop_other(previous_key)
+            replaced = self._pop_idle(previous)
             busy = BusyKey(key)
-            self._busy_bytes += _BUSY_OVERHEAD_BYTES + len(key)
             self.journal.add(key, packed, sizes, 0, is_key_shared=False)
         else:
             replaced = busy.cached
+            self._busy_bytes -= busy.memory_bytes
             if self._clock_bytes - busy.written_at < self.limit_bytes // 4:
                 # The key is updated very often, so cache its value even if that is large.
                 cached = record
             self.journal.add(busy.key, packed, sizes, busy.sizes, is_key_shared=True)
-        self._busy_bytes += len(cached) - len(busy.cached)
+        busy.packed = packed
         busy.cached = cached
+        busy.stored = stored
+        self._busy_bytes += busy.memory_bytes
         busy.sizes = sizes
         busy.written_at = self._clock_bytes
         self._busy_keys[_cache_key(packed)] = busy
         if replaced:
-            self._replaced_records[previous_key] = replaced
+            self._batch_records[previous_key] = replaced
         return replaced
 
     def delete(self, key: bytes, packed: int, previous: int, tombstone: bytes) -> bytes:
@@ -150,20 +172,34 @@ class RecordCache:
         previous_key = _cache_key(previous)
         busy = self._busy_keys.pop(previous_key, None)
         if busy is None:
-            deleted = self._pop_other(previous_key)
+            deleted = self._pop_idle(previous)
             self.journal.add(key, packed, sizes, 0, is_key_shared=False)
         else:
             deleted = busy.cached
-            self._busy_bytes -= _BUSY_OVERHEAD_BYTES + len(key) + len(deleted)
+            self._busy_bytes -= busy.memory_bytes
             self.journal.add(busy.key, packed, sizes, busy.sizes, is_key_shared=False)
         if deleted:
-            self._replaced_records[previous_key] = deleted
+            self._batch_records[previous_key] = deleted
         return deleted
+
+    def retire(self, previous: int) -> None:
+        """Note that a change which bypasses ``update`` and ``delete`` has replaced this revision."""
+        busy = self._busy_keys.pop(_cache_key(previous), None)
+        if busy is None:
+            self.current.pop(previous)
+        else:
+            self._busy_bytes -= busy.memory_bytes
+            self._batch_records[_cache_key(previous)] = busy.cached
+
+    def keep(self, packed: int, stored: bytes) -> None:
+        """Add a live key's record to ``current``, unless it needn't be there or already is."""
+        if _cache_key(packed) not in self._busy_keys and not self.current.get(packed):
+            self.current.add(packed, stored)
 
     def trim(self) -> None:
         """Drop the oldest records until the rest fits.  No batch may be open."""
-        if self._replaced_records:
-            self._replaced_records = {}
+        if self._batch_records:
+            self._batch_records = {}
         limit_bytes = self.limit_bytes
         if self.memory_bytes <= limit_bytes:
             return
@@ -173,7 +209,8 @@ class RecordCache:
             if self._busy_keys and (self._other_bytes <= limit_bytes // 8 or self._has_idle_key()):
                 for cache_key in _oldest(self._busy_keys):
                     busy = self._busy_keys.pop(cache_key)
-                    self._busy_bytes -= _BUSY_OVERHEAD_BYTES + len(busy.key) + len(busy.cached)
+                    self._busy_bytes -= busy.memory_bytes
+                    self.current.add(busy.packed, busy.stored)
             else:
                 for cache_key in _oldest(self._other_records):
                     self._pop_other(cache_key)
@@ -184,13 +221,19 @@ class RecordCache:
 
     def clear(self) -> None:
         """Empty the cache of a store that is being replaced.  The new store still needs ``limit_bytes``."""
-        self._busy_keys, self._other_records, self._replaced_records = {}, {}, {}
+        self._busy_keys, self._other_records, self._batch_records = {}, {}, {}
         self._busy_bytes = self._other_bytes = 0
         self.journal.resize(0)
+        self.current.clear()
 
     def _has_idle_key(self) -> bool:
         oldest = next(iter(self._busy_keys.values()))
         return self._clock_bytes - oldest.written_at > _IDLE_FACTOR * self.limit_bytes
+
+    def _pop_idle(self, packed: int) -> bytes:
+        """Remove the record of a key that isn't busy.  Return it, with its value if that is cached."""
+        stored = self.current.pop(packed)
+        return self._pop_other(_cache_key(packed)) or stored
 
     def _add_other(self, cache_key: _CacheKey, cached: bytes) -> None:
         self._other_records[cache_key] = cached

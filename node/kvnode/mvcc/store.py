@@ -49,7 +49,7 @@ from kvnode.storage.seal import read_seal, seal_record
 from kvnode.storage.values.files import LARGE_BYTES
 from kvnode.storage.values.references import Record, without_value
 
-__all__ = ["Store"]
+__all__ = ["PUT_KEY_BYTES", "Store"]
 
 #: Once ``batch_bytes`` exceeds AHEAD_BYTES, a transaction with more than AHEAD_CHANGES changes writes its
 #: tombstones ahead of the batch, to save memory; see ``storage.seal``.  Not ``Final``, so that tests can
@@ -62,7 +62,7 @@ AHEAD_CHANGES = 16
 UNSAVED_BYTES: Final = 256 * 2**20
 
 #: Size of a put's key in the engine.  A deletion's key has one byte more.
-_PUT_KEY_BYTES: Final = 17
+PUT_KEY_BYTES: Final = 17
 
 
 class Store:
@@ -100,6 +100,7 @@ class Store:
         #: Lease of each live key that has one.
         self.leases = loaded.leases
         self.cache = RecordCache()
+        self.cache.current.is_incomplete = len(self.index) > 0
         self.compactor = Compactor(engine, self.index, self.cache.journal, self.operations)
         #: Index memory that the running compaction has freed.  A restart would need this memory again to load
         #: the saved index.
@@ -208,16 +209,9 @@ class Store:
         self._prev_kv_bytes += len(record)
         return parse_record(record)
 
-    def records(
-        self, versions: list[int], room_bytes: int, blocking_reads: int, known: list[bytes] | None = None
-    ) -> list[Record]:
-        """Return records for a prefix of ``versions``, without caching; see ``RevisionsView.get_many``.
-
-        ``known`` replaces the cache.  For each version, it has the whole record or ``b""``.
-        """
-        if known and all(known) and sum(map(len, known)) <= room_bytes:
-            return list(known)
-        cache_entries = known or self.cache.get_many(versions)
+    def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
+        """Return records for a prefix of ``versions``, without caching; see ``RevisionsView.get_many``."""
+        cache_entries = self.cache.get_many(versions)
         if not any(cache_entries):
             found = self.engine.get_many(keys_of(versions), room_bytes, blocking_reads)
             if all(found):
@@ -352,7 +346,7 @@ class Store:
         versions = self.index.delete_many(keys, first)
         records = [encode_tombstone(key) for key in keys]
         size = sum(map(len, records))
-        self.retained_bytes += size + len(keys) * (_PUT_KEY_BYTES + 1)
+        self.retained_bytes += size + len(keys) * (PUT_KEY_BYTES + 1)
         self._unsaved_bytes += size + len(keys) * RECORD_COST_BYTES
         put = self._put_record
         if self._sub <= AHEAD_CHANGES or self.batch_bytes <= AHEAD_BYTES:
@@ -365,6 +359,8 @@ class Store:
                 self._changes.append(Change(key, packed, record, previous, deleted))
         else:
             self.cache.journal.skip(first)
+            for previous in versions:
+                self.cache.retire(previous)
             if self._early_batch is None:
                 self._early_batch = self.engine.batch()
             put = self._early_batch.put
@@ -417,6 +413,7 @@ class Store:
         value = pair.value
         self._sub = sub + 1
         packed = pack(main, sub, is_deletion)
+        self.cache.retire(self.index.latest(key))
         self.index.adopt(key, main, packed, pair.create_revision, pair.version)
         lease = 0 if is_deletion else pair.lease
         if is_deletion:
@@ -426,6 +423,7 @@ class Store:
         self._write(key_of(packed), record, b"" if is_deletion else value, lease)
         self.cache.journal.skip(packed)
         self.cache.add(packed, record)
+        self.cache.current.is_incomplete = True
         self._changes.append(Change(key, packed, record, 0, b""))
         if lease:
             self.leases[key] = lease

@@ -17,7 +17,6 @@ from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.records import encode_deletion, encode_event, key_of_record, parse_record, varint
 from kvnode.mvcc.revision import MAIN_SHIFT, extended, is_tombstone, key_of, keys_of, versions_of
-from kvnode.mvcc.scanned import ScannedRecords
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.wire import encode_repeated, repeated_size
 from kvnode.storage.engine import PREFETCH_RECORDS, Engine, Prefetch
@@ -130,7 +129,7 @@ class BatchReader:
         self.record_bytes = 8 * _MIN_RECORD_BYTES
 
     def read(
-        self, source: Store | Records | ScannedRecords, versions: Sequence[int], at: int, room_bytes: int
+        self, source: Store | Records, versions: Sequence[int], at: int, room_bytes: int
     ) -> list[Record]:
         """Return records from ``at`` on, and stop after the one that takes them above ``room_bytes``."""
         chunk = list(versions[at : at + room_bytes // max(self.record_bytes, _MIN_RECORD_BYTES) + 1])

@@ -19,10 +19,8 @@ from operator import itemgetter
 from typing import Final, TypeAlias
 
 from kvnode.base.steps import Steps, finish
-from kvnode.mvcc import scanned
-from kvnode.mvcc.records import encode_record, key_of_record, parse_record, value_of
-from kvnode.mvcc.revision import MAIN_SHIFT, extended, pack, versions_bytes, versions_of
-from kvnode.mvcc.scanned import ScannedRecords
+from kvnode.mvcc.records import encode_record, parse_record, value_of
+from kvnode.mvcc.revision import MAIN_SHIFT, extended, pack, versions_bytes
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.stored import BatchReader, StoredPairs
 from kvnode.mvcc.view import StoreView
@@ -30,7 +28,6 @@ from kvnode.mvcc.wire import KVS, encode_more_and_count, encode_repeated
 from kvnode.pb.rpc_pb2 import RangeRequest, RangeResponse
 from kvnode.read.ranges import stop_of
 from kvnode.status import KvError
-from kvnode.storage.values.files import LARGE_BYTES
 from kvnode.storage.values.references import Record, joined
 
 __all__ = [
@@ -145,10 +142,6 @@ class RangeRead:
         #: How many pairs the response will have; an underestimate until the count is known.
         self._expected_pairs = 0
         self._batch_reader = BatchReader()
-        self._scanned = ScannedRecords(view)
-        #: The versions of earlier steps that one scan will read, and how many more will join them.
-        self._waiting = versions_of()
-        self._keys_until_scan = 0
         self._short_bytes = self._step_bytes = 0
         #: Memory for the rows that are to be sorted, and for the keys of the last walk.
         self._rows_bytes = self._walked_bytes = 0
@@ -156,8 +149,7 @@ class RangeRead:
     @property
     def held_bytes(self) -> int:
         """The memory that this object and its steps hold."""
-        scan_bytes = versions_bytes(self._waiting) + self._scanned.held_bytes
-        helping_bytes = self._rows_bytes + self._walked_bytes + scan_bytes
+        helping_bytes = self._rows_bytes + self._walked_bytes
         return self.size_bytes + helping_bytes + versions_bytes(self.stored.versions)
 
     @property
@@ -175,7 +167,6 @@ class RangeRead:
         self.is_on_disk = True
         self.fields = []
         self.size_bytes = 0
-        self._scanned.clear()
 
     def parts(self) -> list[bytes]:
         """Return the serialized response in parts of whole fields, without its header."""
@@ -217,8 +208,6 @@ class RangeRead:
         if count is not None:
             needed_keys = min(needed_keys, count)
             self._expected_pairs = min(needed_keys, limit)
-        # At an old revision, today's count is the best guess.
-        likely_keys = min(needed_keys, store.index.count(start, stop) if count is None else count)
         runs: list[list[_Row]] = []
         seen_keys = 0
         step_keys = STEP_KEYS if count is None else min(needed_keys, STEP_KEYS)
@@ -245,9 +234,8 @@ class RangeRead:
             if step_keys:
                 self.is_short = False
                 self._short_bytes = 0
-            if is_by_key or (request.sort_target == _BY_VALUE and not is_filtered):
-                following = likely_keys - seen_keys if step_keys else 0
-                yield from self._take(chosen, following, None if is_by_key else runs)
+            if is_by_key:
+                yield from self._add_pairs(chosen)
             else:
                 run = yield from self._sorted_rows(chosen, metas)
                 runs.append(run)
@@ -282,51 +270,7 @@ class RangeRead:
             if not self.is_short:
                 yield None
             missing -= STEP_KEYS
-            yield from self._take([row[1] for row in islice(rows, STEP_KEYS)], missing, None)
-
-    def _take(self, versions: list[KeyVersion], following: int, runs: list[list[_Row]] | None) -> Steps[None]:
-        """Read the records of one step's keys: for the response, or into ``runs`` to sort them by value.
-
-        If that pays, the steps of the ``following`` keys wait for each other, and share one scan.
-        """
-        if self._keys_until_scan:
-            self._waiting = extended(self._waiting, list(map(itemgetter(1), versions)))
-            self.last_key = versions[-1][0] if versions else self.last_key
-            self._keys_until_scan = max(self._keys_until_scan - len(versions), 0)
-            if self._keys_until_scan and following > 0 and not self.is_on_disk:
-                return
-            yield from self._read_waiting(runs)
-        elif runs is None:
-            yield from self._add_pairs(versions)
-        else:
-            run = yield from self._sorted_rows(versions, [])
-            runs.append(run)
-        count = min(following, scanned.MAX_RECORDS)
-        is_worth_it = (
-            count > len(versions) > 0
-            and self._batch_reader.record_bytes < LARGE_BYTES  # It is large until records have been read.
-            and not (runs is None and self.request.keys_only)
-            and self._room_bytes == sys.maxsize
-            and not self.is_on_disk
-            and self._scanned.is_worth_a_scan([version[1] for version in versions], count // 2)
-        )
-        self._keys_until_scan = count if is_worth_it else 0
-
-    def _read_waiting(self, runs: list[list[_Row]] | None) -> Steps[None]:
-        if not self.is_on_disk:
-            yield from self._scanned.scan(self._waiting)
-        for at in range(0, len(self._waiting), STEP_KEYS):
-            if at:
-                self._step_bytes = 0
-                yield None
-            revisions = list(self._waiting[at : at + STEP_KEYS])
-            if runs is None:
-                yield from self._add_pairs([], revisions)
-            else:
-                run = yield from self._sorted_rows([(b"", packed) for packed in revisions], [])
-                runs.append(run)
-        self._waiting = versions_of()
-        self._scanned.clear()
+            yield from self._add_pairs([row[1] for row in islice(rows, STEP_KEYS)])
 
     def _add_pairs(self, versions: list[KeyVersion], found: list[int] | None = None) -> Steps[None]:
         """Add pairs to the response.  ``found`` replaces ``versions`` if the keys are unknown."""
@@ -341,7 +285,7 @@ class RangeRead:
                     records: list[Record] = [_without_value(store, key, packed) for key, packed in versions]
                 else:
                     room_bytes = min(self.batch_bytes, self._room_bytes - self.size_bytes)
-                    records = self._batch_reader.read(self._scanned, revisions, at, room_bytes)
+                    records = self._batch_reader.read(store, revisions, at, room_bytes)
                 end = at + len(records)
                 self.fields.append(encode_repeated(KVS, records))
                 records.clear()
@@ -353,10 +297,7 @@ class RangeRead:
             at = end
 
     def _sorted_rows(self, versions: list[KeyVersion], metas: list[_KeyAndMeta]) -> Steps[list[_Row]]:
-        """Apply the filters, then sort.  Pairs that compare equal stay in key order.
-
-        To sort by value without a filter, the keys may be left empty.
-        """
+        """Apply the filters, then sort.  Pairs that compare equal stay in key order."""
         rows = _filtered_rows(self.view.check(), self.request, versions, metas)
         before_bytes = self._rows_bytes
         if self.request.sort_target == _BY_VALUE:
@@ -365,9 +306,8 @@ class RangeRead:
             while at < len(rows):
                 if self._must_pause(self._rows_bytes):
                     yield self._batch_reader.prefetch
-                for record in self._batch_reader.read(self._scanned, revisions, at, STEP_BYTES):
-                    whole = joined(record)
-                    rows[at] = (value_of(whole), (key_of_record(whole), revisions[at]))
+                for record in self._batch_reader.read(self.view.check(), revisions, at, STEP_BYTES):
+                    rows[at] = (value_of(joined(record)), rows[at][1])
                     self._rows_bytes += len(record)
                     self._step_bytes += len(record)
                     at += 1

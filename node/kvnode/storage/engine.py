@@ -128,6 +128,9 @@ class RevisionsView(ReadView, Protocol):
 class Snapshot(RevisionsView, Protocol):
     """The data at one moment.  While it is open, overwritten data keep using disk space."""
 
+    def stored_from(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the records from a key on, with references in place of large values."""
+
     def iterate_with_placeholders(self) -> Iterator[tuple[bytes, bytes]]:
         """Like ``iterate``, but a record with a large value may be replaced by as many zero bytes."""
 
@@ -191,15 +194,6 @@ class Engine(RevisionsView, Protocol):
 
         The cached locations speed up ``sizes`` and ``get_many``, also for snapshots and later lists.  On a
         closed engine this is a no-op, because the list may continue in the engine that has replaced it.
-        """
-
-    def is_scannable(self, first: bytes, last: bytes, count: int) -> bool:
-        """Whether a scan between these revision keys is cheaper than ``count`` single look-ups."""
-
-    def collect(self, keys: list[bytes]) -> list[bytes]:
-        """Return the records of these distinct revision keys, or none unless one scan is cheaper.
-
-        A record with a large value is ``b""``, and so may any other be.
         """
 
     @property

@@ -58,14 +58,3 @@ async def test_lists_that_look_ahead_are_complete(tmp_path: Path, monkeypatch: p
             ]
             assert [pair for piece in pieces for pair in piece.kvs] == expected
             assert max(looks) == 40
-            monkeypatch.setattr(long_ranges, "FROM_DISK_BYTES", 1 << 30)
-            monkeypatch.setattr(stored, "LOCATED_RECORDS", 1000)
-            engine.located.forget(list(engine.located.records))
-            for expected_looks in [KEYS + 1 - 50], []:  # the second list finds them located
-                looks.clear()
-                revision = pieces[-1].header.revision
-                request, pairs = pb.RangeRequest(key=b"\0", range_end=b"\0", limit=50, revision=revision), []
-                while len(pairs) < len(expected):
-                    pairs += (await served.client.kv("KV/Range", request)).kvs
-                    request.key = pairs[-1].key + b"\0"
-                assert (pairs, looks[:1]) == (expected, expected_looks)

@@ -13,6 +13,7 @@ from kvnode.apply.levels import FEATURE_LEVEL, encode_level
 from kvnode.apply.written import as_message
 from kvnode.base.steps import finish
 from kvnode.mvcc import journal
+from kvnode.mvcc.filling import fill_cache
 from kvnode.mvcc.record_cache import MAX_BYTES, RecordCache
 from kvnode.mvcc.revision import pack
 from kvnode.mvcc.watch import WatchHub, WatchSpec
@@ -33,15 +34,17 @@ SIZES = (0, 50, 1000, 6000)
 class Twin:
     """A state on real files, with a cache of some size and a watcher."""
 
-    def __init__(self, directory: Path, cache_bytes: int) -> None:
+    def __init__(self, directory: Path, cache_bytes: int, current_bytes: int) -> None:
         directory.mkdir()
-        self.member, self._cache_bytes = Member(directory), cache_bytes
+        self.member, self._cache_bytes, self._current_bytes = Member(directory), cache_bytes, current_bytes
         self._events = b""
         self._connect()
 
     def _connect(self) -> None:
         self.store = self.member.applier.store
         self.store.resize_cache(self._cache_bytes)
+        self.store.cache.current.resize(self._current_bytes)
+        finish(fill_cache(self.store))
         self.member.applier.is_local = bool
         self._hub = WatchHub(self.store)
         self._hub.create(WatchSpec(b"\0", b"\0", prev_kv=True), self)
@@ -103,8 +106,8 @@ def test_members_with_different_caches_do_the_same(tmp_path: Path, monkeypatch, 
     monkeypatch.setattr(journal, "PAGE_ENTRIES", 7)
     chance, source = random.Random(seed), StateMachine()
     level = encode_level(FEATURE_LEVEL, source.applier.membership.members)
-    sizes = (0, 6000, MAX_BYTES, MAX_BYTES)
-    twins = [Twin(tmp_path / str(number), size) for number, size in enumerate(sizes)]
+    sizes = ((0, 0), (0, MAX_BYTES), (6000, 2000), (MAX_BYTES, 0), (6000, MAX_BYTES))
+    twins = [Twin(tmp_path / str(number), *size) for number, size in enumerate(sizes)]
     *steady, restarted = twins
     requests: list = [Raw(CommandKind.FEATURE_LEVEL, level)]
     had_stamps = False
@@ -133,7 +136,8 @@ def test_members_with_different_caches_do_the_same(tmp_path: Path, monkeypatch, 
         requests = [_request(chance, restarted.store.current_revision) for _ in range(chance.randrange(1, 5))]
     assert had_stamps
     assert steady[-1].member.state.moved_revision
-    assert [twin.store.cache.memory_bytes > 0 for twin in twins] == [False, True, True, True]
+    assert [twin.store.cache.memory_bytes > 0 for twin in twins] == [False, False, True, True, True]
+    assert [twin.store.cache.current.memory_bytes > 0 for twin in twins[:2]] == [False, True]
     for twin in twins:
         twin.member.close()
 

@@ -38,7 +38,6 @@ from kvnode.mvcc.revision import versions_bytes
 from kvnode.mvcc.view import StoreView
 from kvnode.pb.rpc_pb2 import RangeRequest, TxnRequest
 from kvnode.read import range_read
-from kvnode.read.look_ahead import LookAhead, is_later_page
 from kvnode.read.range_read import RangeRead
 from kvnode.read.txn import TxnRead
 from kvnode.server.errors import TooManyRequestsError
@@ -98,7 +97,6 @@ class LongRanges:
         self._member = gate.member
         self._short_queue, self._long_queue, self._late_queue = _Queue(), _Queue(), _Queue()
         self._from_disk = FromDisk(gate)
-        self._look_ahead = LookAhead()
 
     def read(
         self, call: UnaryCall, request: RangeRequest | TxnRequest, check: Callable[[], None]
@@ -158,10 +156,7 @@ class LongRanges:
             txn = TxnRead(view, request)
             return txn, txn.steps()
         read = RangeRead(view, request)
-        steps = read.steps(range_read.SHORT_BYTES)
-        if is_later_page(request) and not self._member.memory.is_tight:
-            steps = self._look_ahead.after(read, steps)
-        return read, steps
+        return read, read.steps(range_read.SHORT_BYTES)
 
     def _enter(self, queue: _Queue, pending: _PendingRead) -> None:
         if not pending.has_begun:

@@ -17,6 +17,7 @@ from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
 from kvnode.config.node import NodeConfig
 from kvnode.mvcc.errors import UnloadedError
+from kvnode.mvcc.filling import fill_cache
 from kvnode.mvcc.hashing import RevisionHash, hash_state
 from kvnode.mvcc.watch import WatchHub
 from kvnode.server.auth.changes import AuthChanges
@@ -41,6 +42,9 @@ SKIPPED_PASSES = 20
 RESPONSE_GAP_S = 0.25
 #: How often to try again while readers keep the space of deleted records.
 READER_POLL_S = 1.0
+
+#: After filling the cache, pause this many times as long, in case clients keep taking its memory.
+FILL_PAUSE_FACTOR: Final = 10
 
 #: How long a measured size of the state database is reused.
 SIZE_CACHE_TTL_S: Final = 1.0
@@ -172,8 +176,8 @@ class State:
 
     def replaced(self) -> None:
         """Continue with the state of an installed snapshot."""
-        self._wake()
         self._switch_store()
+        self._wake()
         # The skipped entries may have changed users, so no token can be trusted any longer.
         self.tokens.clear()
         for _ in self.auth_changes.tell(self.applier.auth):
@@ -188,6 +192,7 @@ class State:
     def _switch_store(self) -> None:
         if self._store is not self.applier.store:
             self.applier.store.resize_cache(self._store.cache.limit_bytes)
+            self.applier.store.cache.current.resize(self._store.cache.current.limit_bytes)
             self._store.replacement = self.applier.store
             self._store = self.applier.store
         revision = self.hub.revision
@@ -255,9 +260,20 @@ class State:
     # Maintenance.
 
     async def warm_cache(self) -> None:
-        """Read the state's files into the page cache, which is cold for a newly mounted volume."""
+        """Read the state's files into the page cache, which is cold for a newly mounted volume.
+
+        Then read the current records into memory, and again whenever some are missing and would fit.
+        """
         steps = self.applier.engine.warm_cache(self._memory.free_bytes())
         await this_scheduler().run(steps, Priority.CLIENT)
+        while True:
+            await self.until(self._wants_records)
+            begun_s = self._loop.time()
+            await this_scheduler().run(fill_cache(self.applier.store), Priority.UPKEEP)
+            await asyncio.sleep(FILL_PAUSE_FACTOR * (self._loop.time() - begun_s))
+
+    def _wants_records(self) -> bool:
+        return self.applier.store.cache.current.is_worth_filling and not self.applier.following.is_filling
 
     async def defragment(self) -> None:
         """Rewrite the state to reclaim the space of deleted records; requests are served meanwhile."""

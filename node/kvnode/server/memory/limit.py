@@ -4,6 +4,7 @@ import ctypes
 import os
 import re
 import time
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,7 @@ __all__ = [
     "MemoryBusyError",
     "ProcessSize",
     "available_bytes",
+    "machine_bytes",
     "memory_limit_bytes",
     "return_freed_memory",
     "used_bytes",
@@ -51,12 +53,18 @@ class ProcessSize:
     def __init__(self) -> None:
         self._trimmed_bytes = 0
         self._trimmed_s = -_TRIM_S
+        #: Drops this many bytes of a cache, if it has them.  Returns whether it had.
+        self.drop_cached: Callable[[int], bool] = lambda _: False
 
     def measure(self, expected_bytes: int) -> int:
-        """Return the process's memory use.  If it exceeds ``expected_bytes``, try ``malloc_trim`` first."""
+        """Return the process's memory use.  If it exceeds ``expected_bytes``, try to free some first."""
         size_bytes = used_bytes()
         has_grown = size_bytes > self._trimmed_bytes + _TRIM_BYTES
-        if size_bytes <= expected_bytes or not (has_grown or time.monotonic() - self._trimmed_s >= _TRIM_S):
+        if size_bytes <= expected_bytes or not (
+            self.drop_cached(size_bytes - expected_bytes)
+            or has_grown
+            or time.monotonic() - self._trimmed_s >= _TRIM_S
+        ):
             return size_bytes
         return_freed_memory()
         self._trimmed_s = time.monotonic()
@@ -64,12 +72,16 @@ class ProcessSize:
         return self._trimmed_bytes
 
 
+def machine_bytes() -> int:
+    return os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
+
+
 def memory_limit_bytes(known_bytes: int = 0, root: Path = Path("/")) -> int:
     """Return the lowest limit of this process's control group and its ancestors, or the machine's memory.
 
     If a file can't be read, as when all descriptors are in use, ``known_bytes`` is used in its place.
     """
-    limits = [os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES]
+    limits = [machine_bytes()]
     for path in _limit_files(root):
         text = read_setting(path) or str(known_bytes or "")
         # In cgroup v1, this line of memory.stat also covers the ancestors that a container can't see.

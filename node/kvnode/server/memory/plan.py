@@ -6,13 +6,23 @@ To give memory to something new, add a field to ``Plan``.  The data gets what th
 
 from typing import Final, NamedTuple
 
-__all__ = ["Ceilings", "Plan", "ceilings_for", "largest_process", "limit_for_data", "plan_for"]
+__all__ = [
+    "Ceilings",
+    "Plan",
+    "ceilings_for",
+    "largest_process",
+    "limit_for_data",
+    "plan_for",
+    "records_bytes",
+]
 
 _MIB: Final = 2**20
 #: Most sizes are multiples of the limit divided by this.
 _LIMIT_DIVISOR: Final = 64
 #: The smallest limit that we advise.
 _SMALL_LIMIT_BYTES: Final = 128 * _MIB
+#: What the operator requests for a member by default.
+_ASSUMED_LIMIT_BYTES: Final = 256 * _MIB
 #: One page of a page table maps this many pages.
 _PAGES_PER_TABLE: Final = 512
 #: The interpreter with our code takes 34 MiB.  The rest is for the index's recent changes and the log's
@@ -140,6 +150,14 @@ def ceilings_for(limit_bytes: int) -> Ceilings:
         long_keys=4 * part,
         table=part,
     )
+
+
+def records_bytes(limit_bytes: int | None, unused_bytes: int) -> int:
+    """Return the most that the current records may take.  Half of the unused memory stays free.
+
+    Without a limit, the machine's memory isn't the member's to take.
+    """
+    return min((limit_bytes or _ASSUMED_LIMIT_BYTES) // 4, unused_bytes // 2)
 
 
 def limit_for_data(size_bytes: int, current_bytes: int) -> int:

@@ -347,36 +347,10 @@ class LevelDbEngine(LevelDbView):
                 for at, record in enumerate(records):
                     self._values.located.keep(keys[at], record)
 
-    def collect(self, keys: list[bytes]) -> list[bytes]:
-        with self._guard:
-            if not keys:
-                return []
-            first, last = min(keys), max(keys)
-            if not self._pays_to_scan(first, last, len(keys)):
-                return []
-            found = dict.fromkeys(keys, b"")
-            room_bytes = len(keys) * _SCAN_BYTES_PER_GET
-            scan = self._iterator(start=first, stop=last + b"\0", verify_checksums=True, fill_cache=False)
-            try:
-                for pair in scan:
-                    key: bytes = pair[0]
-                    record: bytes = pair[1]
-                    if key in found and not is_reference(key, record):
-                        found[key] = record
-                    room_bytes -= len(key) + len(record)
-                    if room_bytes < 0:
-                        break
-            except plyvel.Error as error:
-                raise_for_read(self.path, error, self._guard.on_damage)
-            finally:
-                scan.close()
-        return list(found.values())
-
     def _pays_to_scan(self, first: bytes, last: bytes, count: int) -> bool:
         # If the last record is gone, a scan might have to skip all deletion markers of a compaction.
-        return self._stored(last) is not None and self.is_scannable(first, last, count)
-
-    def is_scannable(self, first: bytes, last: bytes, count: int) -> bool:
+        if self._stored(last) is None:
+            return False
         # Revisions don't tell how far apart records are, because those between them may be compacted.
         size_bytes: int = self._db.approximate_size(first, last)
         return size_bytes <= count * _SCAN_BYTES_PER_GET

@@ -166,6 +166,9 @@ class MemorySnapshot(_View):
         super().__init__(path, version)
         version.readers += 1
 
+    def stored_from(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self.iterate(start)
+
     def iterate_with_placeholders(self) -> Iterator[tuple[bytes, bytes]]:
         return self.iterate()
 
@@ -271,12 +274,6 @@ class MemoryEngine(_View):
 
     def locate(self, keys: list[bytes]) -> None:
         """Do nothing, because no value is outside its record."""
-
-    def is_scannable(self, first: bytes, last: bytes, count: int) -> bool:
-        return True
-
-    def collect(self, keys: list[bytes]) -> list[bytes]:
-        return []
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         yield from ()
