@@ -39,3 +39,8 @@ def memory_metrics(budget: MemoryBudget) -> Iterator[Family]:
         "Memory that the smallest member has for the data.",
         budget.state.plan.capacity,
     )
+    yield gauge(
+        "kvnode_memory_cached_records_bytes",
+        "Spare memory that holds the keys' current records.",
+        budget.state.applier().store.cache.current.memory_bytes if budget.state.applier else 0,
+    )

@@ -29,7 +29,6 @@ from kvnode.server.memory.limit import (
     MemoryBusyError,
     ProcessSize,
     available_bytes,
-    machine_bytes,
     memory_limit_bytes,
     used_bytes,
 )
@@ -197,7 +196,6 @@ class MemoryBudget:
     def _divide(self) -> None:
         #: For clients and caches.
         self.plan = plan_for(self._configured_bytes or self.container_bytes, self.inherited_bytes)
-        self.has_limit = self.plan.limit != machine_bytes()
         #: The plan for the data.  It ignores a ``--memory-limit-bytes`` below the container's limit:
         #: exceeding the flag doesn't get the process killed, so it is no reason to refuse writes.
         self.data_plan = plan_for(max(self._configured_bytes, self.container_bytes), self.inherited_bytes)

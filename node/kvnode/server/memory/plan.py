@@ -152,12 +152,13 @@ def ceilings_for(limit_bytes: int) -> Ceilings:
     )
 
 
-def records_bytes(limit_bytes: int | None, unused_bytes: int) -> int:
+def records_bytes(limit_bytes: int, unused_bytes: int, *, is_machine: bool) -> int:
     """Return the most that the current records may take.  Half of the unused memory stays free.
 
-    Without a limit, the machine's memory isn't the member's to take.
+    ``is_machine`` says that the limit is only the machine's memory, which other programs need too.
     """
-    return min((limit_bytes or _ASSUMED_LIMIT_BYTES) // 4, unused_bytes // 2)
+    own_bytes = min(limit_bytes, _ASSUMED_LIMIT_BYTES) if is_machine else limit_bytes
+    return max(min(own_bytes // 4, unused_bytes // 2), 0)
 
 
 def limit_for_data(size_bytes: int, current_bytes: int) -> int:
