@@ -42,8 +42,8 @@ class TestAuthority:
             critical=[x509.BasicConstraints(False, None)],
             days=(-7, valid_days),
         )
-        cert_file = self._write(f"{common_name}.crt", leaf.pem)
-        key_file = self._write(f"{common_name}.key", leaf.key_pem())
+        cert_file = self._write(f"{common_name or 'anonymous'}.crt", leaf.pem)
+        key_file = self._write(f"{common_name or 'anonymous'}.key", leaf.key_pem())
         self._issued[cert_file] = leaf
         return MemberFiles(ca_file=self.ca_file, cert_file=cert_file, key_file=key_file)
 

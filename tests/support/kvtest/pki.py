@@ -82,7 +82,7 @@ def authority(
 
 
 def common_names(*names: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name) for name in names])
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name) for name in names if name])
 
 
 def hosts(*names: str | x509.GeneralName) -> x509.SubjectAlternativeName:

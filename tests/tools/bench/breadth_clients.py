@@ -6,11 +6,14 @@ import os
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 from clients import connect, result
 
 KEY, VALUE, DATA, CALLS = b"/python/key", bytes(100), b"/data/", 200
+FOLLOWED = b"/python/followed/"
 
 
 async def within(manager: Any) -> None:
@@ -26,6 +29,7 @@ class Theirs:
 
     def __init__(self, client: Any) -> None:
         self.client = client
+        self.followed: Any = None
 
     async def put(self) -> None:
         await result(self.client.put(KEY, VALUE))
@@ -61,6 +65,14 @@ class Theirs:
         pairs = (each[1] if isinstance(each, tuple) else each for each in found)
         assert {pair.key: pair for pair in pairs}
 
+    async def change(self) -> None:
+        """A put, until its event arrives."""
+        if self.followed is None:
+            watch = await result(self.client.watch_prefix(FOLLOWED))
+            self.followed = watch[0].__next__ if isinstance(watch, tuple) else aiter(watch).__anext__
+        await result(self.client.put(FOLLOWED + b"key", VALUE))
+        await result(self.followed())
+
 
 class Ours(Theirs):
     async def get_prefix(self) -> None:
@@ -87,6 +99,13 @@ class Ours(Theirs):
     async def view(self) -> None:
         await within(self.client.view(DATA))
 
+    async def change(self) -> None:
+        """A put, until a view has it."""
+        if self.followed is None:
+            self.followed = await result(self.client.view(FOLLOWED).start())
+        revision = await result(self.client.put(FOLLOWED + b"key", VALUE))
+        await result(self.followed.wait(lambda state: state.revision >= revision))
+
 
 async def seconds(call: Callable[[], Awaitable[None]], count: int) -> float:
     begun_s = time.perf_counter()
@@ -95,8 +114,18 @@ async def seconds(call: Callable[[], Awaitable[None]], count: int) -> float:
     return (time.perf_counter() - begun_s) / count
 
 
+def logged_in(module: str, port: int, secret: Path) -> Any:
+    if module != "pyetcd":
+        return import_module(module).Client.from_env(timeout_s=60)
+    files = (str(secret / name) for name in ("ca.crt", "tls.key", "tls.crt"))
+    login = ((secret / name).read_text() for name in ("username", "password"))
+    options = [("grpc.max_receive_message_length", -1)]
+    return import_module(module).client("127.0.0.1", port, *files, 60, *login, options)
+
+
 async def main(module: str, endpoint: str) -> None:
-    client = connect(module, int(endpoint.rpartition(":")[2]))
+    port, secret = int(endpoint.rpartition(":")[2]), os.environ.get("KVCLUSTER_CREDENTIALS")
+    client = logged_in(module, port, Path(secret)) if secret else connect(module, port)
     rows = (Ours if module.startswith("kvclient") else Theirs)(client)
     await seconds(rows.put, 10)
     while row := (await asyncio.to_thread(sys.stdin.readline)).strip():

@@ -1,6 +1,7 @@
 """What `breadth` times. Rows that change the store come last."""
 
 import asyncio
+import re
 import shutil
 import subprocess
 import threading
@@ -9,9 +10,11 @@ from base64 import b64encode
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from operator import methodcaller
 
 from breadth_side import DATA, Side
 from clients import PEERS
+from google.protobuf.message import Message
 from kvclient.keys import prefix_end
 from kvclient.txn import compare_version, op_get, op_put
 from kvnode.pb import lock_pb2
@@ -74,7 +77,7 @@ def watch(side: Side, requests: list[pb.WatchCreateRequest], events: int) -> Non
         is_done.wait()
 
     stream = side.channel.stream_stream("/etcdserverpb.Watch/Watch", None, pb.WatchResponse.FromString)(
-        send()
+        send(), metadata=side.metadata
     )
     missing = len(requests) + events
     while missing > 0:
@@ -106,6 +109,24 @@ def lock_and_unlock(side: Side) -> float:
         side.call("Lock/Unlock", lock_pb2.UnlockRequest(key=key), "v3lockpb")
 
     return timed(cycle, 100)(side)
+
+
+def lock_and_unlock_together(side: Side) -> float:
+    """Each client has its own lock and lease."""
+    grant = pb.LeaseGrantRequest(TTL=600)
+    leases = [pb.LeaseGrantResponse.FromString(side.call("Lease/LeaseGrant", grant)).ID for _ in range(100)]
+
+    def together(method: str, requests: list[Message]) -> list[bytes]:
+        call = side.channel.unary_unary(f"/v3lockpb.Lock/{method}")
+        calls = [call.future(request.SerializeToString(), metadata=side.metadata) for request in requests]
+        return [each.result() for each in calls]
+
+    def cycle(_: Side) -> None:
+        held = together("Lock", [lock_pb2.LockRequest(name=b"/lock%d" % each, lease=each) for each in leases])
+        keys = (lock_pb2.LockResponse.FromString(each).key for each in held)
+        together("Unlock", [lock_pb2.UnlockRequest(key=key) for key in keys])
+
+    return timed(cycle, 10)(side) / len(leases)
 
 
 def small(name: str, method: str, request: Callable[[Side], object]) -> Row:
@@ -153,6 +174,7 @@ _WRITES = [
     small("transaction nested five deep", "KV/Txn", lambda _: nested(5)),
     Row("gRPC: grant and revoke a lease", timed(grant_and_revoke, 100)),
     Row("gRPC: lock and unlock", lock_and_unlock),
+    Row("gRPC: lock and unlock, 100 clients", lock_and_unlock_together),
 ]
 _REMOVALS = [
     last("delete three tenths", "KV/DeleteRange", partial(delete_share, first=0, prev_kv=False)),
@@ -194,7 +216,7 @@ def command(name: str, *words: str, calls: int = 1, has_peer: bool = True, stdin
 
 def replay_as_json(side: Side) -> None:
     words = side.command("watch", "--prefix", TEXT, "--rev=1", "-w", "json")
-    with subprocess.Popen(words, stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(words, stdout=subprocess.PIPE, env=side.environment()) as process:
         missing = side.shape.keys
         while missing > 0:
             line = process.stdout.readline()
@@ -283,7 +305,18 @@ def in_python(module: str, row: str, side: Side) -> float:
 _PYTHON = [
     Row(f"{module}: {row}", partial(in_python, module, row))
     for module in PEERS
-    for row in ("get", "put", "compare_and_swap", "update", "lease", "lock", "get_prefix", "view")
+    for row in ("get", "put", "compare_and_swap", "update", "lease", "lock", "get_prefix", "view", "change")
 ]
 
-ROWS = [*_READS, *_HTTP, *_COMMANDS, *_PYTHON, *_WRITES, *_REMOVALS]
+_BY_CERTIFICATE = [
+    Row(f"kvctl {name}, only a certificate", timed(methodcaller("run", name, *words, login="certificate"), 5))
+    for name, *words in (("get", "/put"), ("put", "/put", "value"), ("del", "/none"))
+]
+_NOT_BY_DEFAULT = re.compile(r"status|hashkv|compaction|defragmentation|snapshot|top|backup|console|\.aio")
+
+
+def rows_for(setup: str) -> list[Row]:
+    reads, writes = [*_READS, *_HTTP, *_COMMANDS], [*_PYTHON, *_WRITES, *_REMOVALS]
+    if setup == "open":
+        return reads + writes
+    return [row for row in (*reads, *_BY_CERTIFICATE, *writes) if not _NOT_BY_DEFAULT.search(row.name)]

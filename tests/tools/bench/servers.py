@@ -59,6 +59,9 @@ class Cluster:
     endpoints: list[str]
     directory: Path
     tls: MemberFiles | None = None
+    #: ``NAME:PASSWORD``, if clients log in.
+    user: str = ""
+    authority: TestAuthority | None = None
 
     @property
     def client_flags(self) -> list[str]:
@@ -67,7 +70,7 @@ class Cluster:
         if self.tls is not None:
             flags += [f"--cacert={self.tls.ca_file}", f"--cert={self.tls.cert_file}"]
             flags += [f"--key={self.tls.key_file}"]
-        return flags
+        return flags + [f"--user={self.user}"] * bool(self.user)
 
     def ssl_context(self) -> ssl.SSLContext | None:
         """Return the TLS context for clients, or None without TLS."""
@@ -153,7 +156,8 @@ def running_cluster(
     hosts = [f"{directory.name}{index}" for index in range(count)]
     addresses = [LOOPBACK if network is None else network.add(host) for host in hosts]
     names = ["localhost", *dict.fromkeys([LOOPBACK, *addresses])]
-    tls = TestAuthority(directory / "tls").issue("bench", hosts=names) if is_tls else None
+    authority = TestAuthority(directory / "tls") if is_tls else None
+    tls = authority.issue("bench", hosts=names) if authority else None
     commands = [command] * (count - 1) + [last_command or command]
 
     def make(index: int) -> MemberProcess:
@@ -164,7 +168,8 @@ def running_cluster(
     with contextlib.closing(Members(map(make, range(count)))) as members:
         for member in members:
             member.start()
-        yield Cluster(members.members, [f"{each.host}:{each.port}" for each in members], directory, tls)
+        endpoints = [f"{each.host}:{each.port}" for each in members]
+        yield Cluster(members.members, endpoints, directory, tls, authority=authority)
 
 
 def _member(

@@ -7,8 +7,11 @@ always the member to which a single client connects. It prints the medians of al
 second of both, their ratio with its range over the rounds, the ratio of the 99th percentiles, the memory, and
 the time from the start to the first write.
 
-Puts and ranges run a second time over TLS, with certificates of clients and members (ECDSA P-256). The tables
-are also written to vs_etcd.json and, in the format of docs/benchmarks.md, to vs_etcd.md.
+The rows run a second time as an application on Kubernetes meets them by default: over TLS with certificates
+of clients and members (ECDSA P-256), as an ordinary user with a password, and all through one follower. That
+user may use all keys, because those of etcd's benchmark have no common prefix.
+
+The tables are also written to vs_etcd.json and, in the format of docs/benchmarks.md, to vs_etcd.md.
 
 It needs the programs of ``tests/tools/kube/kube build``. All traffic stays on 127.0.0.1.
 """
@@ -22,7 +25,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -30,11 +33,12 @@ import etcd_benchmark
 from servers import PROGRAMS, SERVERS, Cluster, MemberEndedError, command_of, running_cluster
 
 START_TIMEOUT_S = 60
+APPLICATION = "app:a-password-of-the-benchmark"
 
 _PUT = "put --key-size=8 --val-size=256 --key-space-size=100000"
 _TXN_PUT = "txn-put --key-size=8 --val-size=256 --txn-ops=4 --key-space-size=100000"
 _TXN_MIXED = "txn-mixed foo --end-key=zoo --limit=10 --rw-ratio=1 --key-size=8 --val-size=256"
-PLAIN_ROWS = {
+ROWS = {
     "put, 1 client": f"--conns=1 --clients=1 {_PUT} --total=2000",
     "put, 100 clients": f"--conns=10 --clients=100 {_PUT} --total=30000",
     "put, 1000 clients": f"--conns=100 --clients=1000 {_PUT} --total=40000",
@@ -47,7 +51,6 @@ PLAIN_ROWS = {
     "txn mixed, 100 clients": f"--conns=10 --clients=100 {_TXN_MIXED} --total=12000",
     "lease keep-alive, 100 clients": "--conns=10 --clients=100 lease-keepalive --total=20000",
 }
-TLS_ROWS = {name: arguments for name, arguments in PLAIN_ROWS.items() if name.startswith(("put", "range"))}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +79,7 @@ class Part:
 
     @property
     def title(self) -> str:
-        return "over TLS" if self.is_tls else "plain text"
+        return "TLS, a login, a follower" if self.is_tls else "open, in plain text"
 
 
 def say(text: str) -> None:
@@ -131,6 +134,22 @@ def let_the_first_lead(cluster: Cluster) -> None:
                 ask(endpoint, "move-leader", f"{wanted_id:x}")
 
 
+def as_application(cluster: Cluster, *permission: str) -> Cluster:
+    """Turn authentication on. Return a follower as the user ``app`` sees it, if the first member leads."""
+    for command in (
+        ("user", "add", "root:root"),
+        ("user", "grant-role", "root", "root"),
+        ("user", "add", APPLICATION),
+        ("role", "add", "app"),
+        ("role", "grant-permission", "app", "readwrite", *permission),
+        ("user", "grant-role", "app", "app"),
+        ("auth", "enable"),
+    ):
+        done = etcdctl(cluster.client_flags, *command)
+        assert done.returncode == 0, done.stderr
+    return replace(cluster.only(-1), user=APPLICATION)
+
+
 def run_round(part: Part, server: str, members: int) -> None:
     """Run the rows on a new cluster and note failures."""
     results = part.results[server]
@@ -145,9 +164,10 @@ def run_round(part: Part, server: str, members: int) -> None:
                 return
             results.first_write_s.append(time.monotonic() - started_s)
             let_the_first_lead(cluster)
+            seen = as_application(cluster, "", "--prefix") if part.is_tls else cluster
             for name, arguments in part.rows.items():
                 try:
-                    measured = etcd_benchmark.run(cluster, arguments)
+                    measured = etcd_benchmark.run(seen, arguments)
                 except (etcd_benchmark.FailedError, subprocess.TimeoutExpired) as error:
                     results.failures[name] = str(error)
                     say(f"  {name:34}  failed: {error}")
@@ -208,7 +228,7 @@ def markdown(table: list[dict[str, Any]]) -> str:
     """Return the tables of all parts as docs/benchmarks.md shows them."""
     lines = ["| | etcd/s | kvcluster/s | ratio (range) | ratio of p99 |", "|---|---|---|---|---|"]
     for row in table:
-        name = f"{row['row']}{', over TLS' if row['is_tls'] else ''}"
+        name = f"{row['row']}{', by default' if row['is_tls'] else ''}"
         if "failed" in row:
             lines.append(f"| {name} | failed: {row['failed']} | | | |")
         elif "p99_ratio" in row:
@@ -237,7 +257,7 @@ def main() -> None:
         "--tls",
         choices=("no", "also", "only"),
         default="also",
-        help="whether to also measure puts and ranges over TLS",
+        help="whether to also measure with TLS and a login, through a follower",
     )
     parser.add_argument("--scale", type=float, default=1.0, help="factor for the number of requests")
     parser.add_argument("--out", type=Path, default=Path(__file__).parents[3] / "build" / "bench")
@@ -249,12 +269,12 @@ def main() -> None:
     if given.checkout:
         SERVERS["etcd"] = command_of(given.checkout)
     parts = []
-    for is_tls, rows in ((False, PLAIN_ROWS), (True, TLS_ROWS)):
+    for is_tls in False, True:
         if given.tls == ("no" if is_tls else "only"):
             continue
         chosen = {
             name: scaled(arguments, given.scale)
-            for name, arguments in rows.items()
+            for name, arguments in ROWS.items()
             if re.search(given.rows, name)
         }
         parts.append(Part(is_tls=is_tls, rows=chosen))
