@@ -274,10 +274,12 @@ async def test_the_cache_gives_way_to_a_crowded_process_and_to_the_data(site, mo
     await site.fill(small_plan(LIMIT_BYTES).capacity)
     plan, cache = site.member.memory.plan, site.store.cache
     assert (cache.limit_bytes, cache.memory_bytes > 10_000) == (plan.spare, True)
-    for used_bytes, limit_bytes in ((plan.soft_limit + plan.spare, 0), (0, plan.spare)):
+    crowded_bytes = plan.soft_limit + plan.spare + cache.current.memory_bytes
+    for used_bytes, limit_bytes in ((crowded_bytes, 0), (0, plan.spare)):
         monkeypatch.setattr(memory_limit, "used_bytes", lambda used_bytes=used_bytes: used_bytes)
         await site.ask(pb.PutRequest(key=b"k"))
         await until(lambda limit_bytes=limit_bytes: cache.limit_bytes == limit_bytes)
+        assert bool(cache.current.limit_bytes) == bool(limit_bytes)
     await site.start()
     await site.run_kubernetes()
     await until(lambda: site.store.cache.limit_bytes == site.store.cache.memory_bytes == 0)
