@@ -8,7 +8,6 @@ from the C library.
 """
 
 import struct
-from bisect import bisect_right
 from itertools import accumulate
 from typing import Final
 
@@ -39,7 +38,7 @@ class _Block:
         self.tags = tags
         #: Where each entry ends in ``data``, in two bytes, after a leading zero.
         self.ends = struct.pack(f">{len(entries) + 1}H", 0, *accumulate(map(len, entries)))
-        self.highest = _revision_of(max(entries))
+        self.highest = _revision_at(max(entries), 0)
         self.dead_bytes = 0
 
     @property
@@ -53,7 +52,7 @@ class _Block:
         """Return a record's position, or -1."""
         tag = _tag_of(packed)
         at = self.tags.find(tag)
-        while at >= 0 and not self.data.startswith(_id_of(packed), self.start(at)):
+        while at >= 0 and _revision_at(self.data, self.start(at)) != packed:
             at = self.tags.find(tag, at + 1)
         return at
 
@@ -90,7 +89,7 @@ class CurrentRecords:
 
     def get(self, packed: int) -> bytes:
         """Return a record, or ``b""``."""
-        index = bisect_right(self._firsts, packed) - 1
+        index = self._index_of(packed)
         if index < 0:
             return b""
         block = self._blocks[index]
@@ -104,7 +103,7 @@ class CurrentRecords:
         if self.memory_bytes + len(stored) + _ENTRY_BYTES + 2 * _EMPTY_BYTES > self.limit_bytes:
             self.is_incomplete = True
             return False
-        index = bisect_right(self._firsts, packed) - 1
+        index = self._index_of(packed)
         if index >= 0 and not _is_full(self._blocks[index]):
             self._blocks[index].append(packed, stored)
             self.memory_bytes += len(stored) + _ENTRY_BYTES
@@ -119,7 +118,7 @@ class CurrentRecords:
 
     def pop(self, packed: int) -> bytes:
         """Remove a record and return it, or ``b""``."""
-        index = bisect_right(self._firsts, packed) - 1
+        index = self._index_of(packed)
         at = self._blocks[index].find(packed) if index >= 0 else -1
         if at < 0:
             return b""
@@ -150,11 +149,23 @@ class CurrentRecords:
         self._remove(0, len(self._blocks))
         self.is_incomplete = False
 
+    def _index_of(self, packed: int) -> int:
+        """Return the block whose range has a revision, or -1.  Compiled, this is faster than ``bisect``."""
+        firsts = self._firsts
+        low, high = 0, len(firsts)
+        while low < high:
+            middle = (low + high) >> 1
+            if firsts[middle] <= packed:
+                low = middle + 1
+            else:
+                high = middle
+        return low - 1
+
     def _insert(self, index: int, entries: list[bytes]) -> None:
         """Add a block with these entries, which are sorted."""
-        block = _Block(entries, b"".join([_tag_of(_revision_of(entry)) for entry in entries]))
+        block = _Block(entries, b"".join([_tag_of(_revision_at(entry, 0)) for entry in entries]))
         self._blocks.insert(index, block)
-        self._firsts.insert(index, _revision_of(entries[0]))
+        self._firsts.insert(index, _revision_at(entries[0], 0))
         self.memory_bytes += block.memory_bytes
 
     def _remove(self, start: int, stop: int) -> None:
@@ -168,8 +179,13 @@ def _is_full(block: _Block) -> bool:
     return len(block.tags) >= BLOCK_RECORDS or len(block.data) > _BLOCK_BYTES
 
 
-def _revision_of(entry: bytes) -> int:
-    return int.from_bytes(entry[:_ID_BYTES], "big")
+def _revision_at(data: bytes, start: int) -> int:
+    if data[start] | data[start + 1] | data[start + 2] | data[start + 3]:
+        return int.from_bytes(data[start : start + _ID_BYTES], "big")
+    packed = 0  # Compiled, this loop is faster while the number fits into a register.
+    for at in range(start + 4, start + _ID_BYTES):
+        packed = packed << 8 | data[at]
+    return packed
 
 
 def _id_of(packed: int) -> bytes:
