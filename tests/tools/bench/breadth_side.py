@@ -63,6 +63,7 @@ class Side:
         # The two Secrets of a KVUser: with a password, and with only a certificate.
         for folder, login in ("password", {"password": password}), ("certificate", {}):
             entries = {"endpoints": f"https://{self.endpoint}", "username": name, **login}
+            entries["KVCLUSTER_RECEIPTS_UNDER"] = "/"
             entries |= {"ca.crt": files.ca_file.read_text(), "tls.crt": files.cert_file.read_text()}
             (self.folder / folder).mkdir()
             for entry, text in (entries | {"tls.key": files.key_file.read_text()}).items():
