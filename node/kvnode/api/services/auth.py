@@ -76,7 +76,7 @@ class AuthService:
         return (
             unary(f"{_PATH}AuthStatus", self.status, anybody(audit="")),
             unary(f"{_PATH}Authenticate", self.authenticate, anybody(audit="name")),
-            change("AuthEnable", CommandKind.AUTH_ENABLE, audit=""),
+            admin("AuthEnable", self.enable, audit=""),
             change("AuthDisable", CommandKind.AUTH_DISABLE, audit=""),
             admin("UserAdd", self.user_add, audit="name"),
             admin("UserGet", self.user_get, audit="name"),
@@ -102,6 +102,11 @@ class AuthService:
         await self._member.consensus.confirm_linearizable()
         auth = self._member.applier.auth
         return pb.AuthStatusResponse(enabled=auth.is_enabled, authRevision=auth.revision)
+
+    async def enable(self, request: pb.AuthEnableRequest, call: Call) -> Message:
+        response = await self._change(CommandKind.AUTH_ENABLE, request, call)
+        await self._member.catching_up.wait_for_others()
+        return response
 
     async def authenticate(self, request: pb.AuthenticateRequest, call: Call) -> pb.AuthenticateResponse:
         """Return a token for a name and a password.

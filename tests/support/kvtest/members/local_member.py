@@ -100,6 +100,7 @@ class LocalMember:
         self.snapshots: Any = SimpleNamespace(stream=self._snapshot_stream)
         self.clock: Any = SimpleNamespace(now_ms=lambda: int(time.time() * 1000))
         self.token_sharing: Any = SimpleNamespace(after_fetch=lambda done: done(None))
+        self.catching_up: Any = SimpleNamespace(wait_for_others=lambda: asyncio.sleep(0))
         self.leveling: Any = SimpleNamespace(obstacle=self._level_obstacle)
         self.disk: Any = SimpleNamespace(stalled_s=0.0)
         #: While set, `propose` and `linearizable` fail with this error.
