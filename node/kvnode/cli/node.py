@@ -303,6 +303,7 @@ class _LazyGateway:
                 self._services.methods,
                 self._stats,
                 max_request_bytes=config.max_request_bytes,
+                max_txn_ops=config.max_txn_ops,
                 refusal_of=self._services.refusal_of,
                 refuses_certificates=lambda: config.client_cert_auth and member.applier.auth.is_enabled,
                 budget=member.memory,

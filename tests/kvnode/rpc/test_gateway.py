@@ -229,16 +229,16 @@ async def test_an_empty_body_is_an_empty_request(site: Site) -> None:
         ("maintenance/transfer-leadership", b'{"targetID":7}', 400, 9,
          "etcdserver: bad leader transferee"),
         ("election/leader", b'{"name":"aw=="}', 500, 2, "election: no leader"),
-        ("kv/range", b'{"key":', 400, 3, "unexpected EOF"),
-        ("kv/range", b"key", 400, 3, "invalid character 'k' looking for beginning of value"),
-        ("kv/range", b"[1]", 400, 3, "proto: syntax error (line 1:1): unexpected token ["),
-        ("kv/range", b'{"key":7}', 400, 3, "proto: (line 1:8): invalid value for bytes field key: 7"),
+        ("kv/range", b'{"key":', 400, 3, "invalid JSON: Expecting value: line 1 column 8 (char 7)"),
+        ("kv/range", b"key", 400, 3, "invalid JSON: Expecting value: line 1 column 1 (char 0)"),
+        ("kv/range", b"[1]", 400, 3, "a RangeRequest must be a JSON object"),
+        ("kv/range", b'{"key":7}', 400, 3, "the field key must be a string in base64"),
         ("nothing", b"{}", 404, 5, "Not Found"),
         ("kv/range/", b"{}", 404, 5, "Not Found"),
         ("", b"{}", 404, 5, "Not Found"),
     ],
 )  # fmt: skip
-async def test_errors_have_the_status_code_and_text_of_etcd(
+async def test_errors_have_the_status_and_code_of_etcd_and_name_their_cause(
     site: Site, path: str, body: bytes, status: int, code: int, message: str
 ) -> None:
     answer = await site.post(f"/v3/{path}", body)
@@ -491,9 +491,9 @@ async def test_the_server_streams_a_snapshot(site: Site) -> None:
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        (b'{"create_request":5}', "proto: syntax error (line 1:19): unexpected token 5"),
-        (b'{"create_request":{}', "unexpected EOF"),
-        (b"garbage", "invalid character 'g' looking for beginning of value"),
+        (b'{"create_request":5}', "a WatchCreateRequest must be a JSON object"),
+        (b'{"create_request":{}', "invalid JSON: the stream ends within a value"),
+        (b"garbage", "a request must be a JSON object"),
     ],
 )
 async def test_a_stream_reports_invalid_requests(site: Site, body: bytes, text: str) -> None:

@@ -152,8 +152,8 @@ async def test_an_error_is_a_message_too(site: Site) -> None:
     page.say({"key": 5})
     assert await page.hear() == {
         "code": 3,
-        "message": "proto: (line 1:9): invalid value for bytes field key: 5",
-        "error": "proto: (line 1:9): invalid value for bytes field key: 5",
+        "message": "the field key must be a string in base64",
+        "error": "the field key must be a string in base64",
     }
 
 
@@ -197,7 +197,7 @@ async def test_a_stream_that_ends_early_says_why(site: Site) -> None:
     error = (await page.hear())["error"]
     assert (error["code"], error["message"]) == (
         3,
-        "Failed to decode request: proto: syntax error (line 1:20): unexpected token 5",
+        "Failed to decode request: a WatchCreateRequest must be a JSON object",
     )
     snapshot = await site.page("/v3/maintenance/snapshot")
     snapshot.say([])

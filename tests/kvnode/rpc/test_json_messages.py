@@ -1,8 +1,9 @@
-"""Conversion between JSON and messages by the rules of protobuf, with the error texts of etcd."""
+"""Conversion between JSON and messages by the rules of protobuf."""
 
 import base64
 import contextlib
 import json
+import tracemalloc
 from collections.abc import Callable
 
 import pytest
@@ -11,9 +12,9 @@ from google.protobuf import json_format
 from hypothesis import example, given
 from hypothesis import strategies as st
 from kvnode.pb import rpc_pb2 as pb
-from kvnode.rpc.json.reader import JsonError, read_message
+from kvnode.rpc.gateway.calls import RequestLimits
+from kvnode.rpc.json.reader import MAX_VALUES, JsonError, check_beginning, read_message
 from kvnode.rpc.json.splitter import JsonSplitter
-from kvnode.rpc.json.syntax import syntax_error
 from kvnode.rpc.json.writer import write_message, write_status
 from kvtest.growth import assert_linear
 
@@ -85,30 +86,12 @@ VALUES = st.recursive(
 )
 
 
-@given(VALUES, st.integers(0, 200))
-@example(0.0, 2)
-def test_only_invalid_json_has_a_syntax_error(value: object, cut: int) -> None:
-    text = json.dumps(value, indent=1, ensure_ascii=False)
-    assert syntax_error(text) is None
-    part = text[:cut]
-    try:
-        json.JSONDecoder().raw_decode(part)
-    except ValueError:
-        assert syntax_error(part) == "unexpected EOF"
-    else:
-        # Python accepts a truncated number up to its last valid digit.
-        assert syntax_error(part) is None or part[-1] in ".eE+-"
-
-
-@given(st.text(alphabet='{}[]",:\\u0123456789eE+-.tfnrualse \n', max_size=30))
-def test_syntax_errors_agree_with_those_of_python(text: str) -> None:
-    try:
-        json.JSONDecoder().raw_decode(text.lstrip(" \n"))
-    except ValueError:
-        # Python reads "1." and "1e" as 1. Go refuses them, as the JSON standard demands.
-        assert syntax_error(text) is not None
-    else:
-        assert syntax_error(text) is None or any(mark in text for mark in ".eE")
+@given(VALUES, st.booleans())
+@example([-1.5e-07, False, "\U0001f600"], True)
+def test_no_beginning_of_valid_json_is_refused(value: object, is_ascii: bool) -> None:
+    data = json.dumps({"x": value}, indent=1, ensure_ascii=is_ascii).encode()
+    for cut in range(len(data) + 1):
+        check_beginning(data[:cut])
 
 
 @given(st.binary(max_size=40))
@@ -157,12 +140,10 @@ def test_the_cost_of_reading_pieces_is_linear() -> None:
 @pytest.mark.parametrize(
     ("pieces", "text"),
     [
-        ([b'{"key":"Zg=="', b""], "unexpected EOF"),
-        ([b'{"key" "Zg=="'], "invalid character '\"' after object key"),
-        ([b"x"], "invalid character 'x' looking for beginning of value"),
-        ([b"]"], "invalid character ']' looking for beginning of value"),
-        ([b'{"key":"Zg==', b'\n"}'], "invalid character '\\n' in string literal"),
-        ([b"5 "], "proto: syntax error (line 1:1): unexpected token 5"),
+        ([b'{"key":"Zg=="', b""], "the stream ends within a value"),
+        ([b'{"key" "Zg=="'], "Expecting ':' delimiter: line 1 column 8"),
+        ([b'{"key":"Zg==', b'\n"}'], "Invalid control character at: line 1 column 13"),
+        *[([start], "must be a JSON object") for start in (b"x", b"]", b"[", b'"', b"5", b"{} \xff")],
     ],
 )
 def test_a_stream_reports_an_error_as_soon_as_possible(pieces: list[bytes], text: str) -> None:
@@ -172,26 +153,25 @@ def test_a_stream_reports_an_error_as_soon_as_possible(pieces: list[bytes], text
             for value in splitter.feed(piece):
                 read_message(value, pb.RangeRequest())
 
-    with pytest.raises(JsonError) as raised:
+    with pytest.raises(JsonError, match=text):
         read_all()
-    assert str(raised.value) == text
 
 
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ('{"key":5}', "proto: (line 1:8): invalid value for bytes field key: 5"),
-        ('{"keys_only":"true"}', 'proto: (line 1:14): invalid value for bool field keysOnly: "true"'),
-        ('{\n "limit": 1.5}', "proto: (line 2:11): invalid value for int64 field limit: 1.5"),
-        ('{"key":"","key":""}', 'proto: (line 1:11): duplicate field "key"'),
-        ("[]", "proto: syntax error (line 1:1): unexpected token ["),
-        ('{"key":5,"x":}', "invalid character '}' looking for beginning of value"),
-        ('{"key"', "unexpected EOF"),
-        ('{"key":"\udcff"}', "proto: syntax error (line 1:8): invalid UTF-8 in string"),
-        ('"\udcff"', "proto: syntax error (line 1:1): invalid UTF-8 in string"),
+        ('{"key":5}', "the field key must be a string in base64"),
+        ('{"keys_only":"true"}', "the field keys_only must be true or false"),
+        ('{"limit": 1.5}', f"the field limit must be an integer from {-(2**63)} to {2**63 - 1}"),
+        ('{"key":null,"key":""}', "duplicate field key"),
+        ("[]", "a RangeRequest must be a JSON object"),
+        ('{"key":5,\n"x":}', "invalid JSON: Expecting value: line 2 column 5 (char 14)"),
+        ('{"x":NaN}', "invalid JSON: NaN is not a number"),
+        ('{"x":"\udcff"}', "invalid JSON: a string is not UTF-8"),
+        ('{"x":"\\ud83d"}', "invalid JSON: a string has half of a surrogate pair"),
     ],
 )
-def test_errors_name_the_position_and_the_reason(text: str, expected: str) -> None:
+def test_errors_name_their_cause(text: str, expected: str) -> None:
     with pytest.raises(JsonError) as raised:
         read_message(text.encode("utf-8", "surrogateescape"), pb.RangeRequest())
     assert str(raised.value) == expected
@@ -199,11 +179,30 @@ def test_errors_name_the_position_and_the_reason(text: str, expected: str) -> No
 
 def test_depth_is_limited_whether_or_not_the_field_is_known() -> None:
     known = '{"success":[{"request_txn":' * 60 + "{}" + "}]}" * 60
-    with pytest.raises(JsonError, match="exceeded max recursion depth"):
-        read_message(known.encode(), pb.TxnRequest())
-    unknown = '{"x":' + '[{"y":' * 50_000 + "1" + "}]" * 50_000 + "}"
-    assert read_message(unknown.encode(), pb.TxnRequest()) == pb.TxnRequest()
-    assert syntax_error(unknown) is None
+    unknown = '{"x":' + '[{"y":' * 500_000 + "1" + "}]" * 500_000 + "}"
+    for text in known, unknown:
+        with pytest.raises(JsonError, match="nested too deeply"):
+            read_message(text.encode(), pb.TxnRequest(), len(text))
+
+
+@pytest.mark.parametrize("value", [b"[]", b"{}", b"1.5", b'{"":0}'])
+def test_too_many_values_are_refused_before_they_take_memory(value: bytes) -> None:
+    data = b'{"x":[%b]}' % b",".join([value] * MAX_VALUES)
+    tracemalloc.start()
+    try:
+        with pytest.raises(JsonError, match="more than 100000 JSON values"):
+            read_message(data, pb.TxnRequest())
+        assert tracemalloc.get_traced_memory()[1] < len(data)
+    finally:
+        tracemalloc.stop()
+
+
+def test_the_largest_transaction_that_is_allowed_has_not_too_many_values() -> None:
+    ops = 5000
+    read = {"request_range": dict.fromkeys(pb.RangeRequest.DESCRIPTOR.fields_by_name)}
+    compare = dict.fromkeys(pb.Compare.DESCRIPTOR.fields_by_name)
+    data = json.dumps({"compare": [compare] * ops, "success": [read] * ops, "failure": [read] * ops}).encode()
+    assert len(read_message(data, pb.TxnRequest(), RequestLimits(2**21, txn_ops=ops).values).failure) == ops
 
 
 @given(st.binary(max_size=20), st.sampled_from(["std", "url"]), st.booleans())
@@ -222,7 +221,7 @@ def test_an_exponent_may_have_more_digits_than_python_reads() -> None:
     zeros = b'{"limit":1e%s1}' % (b"0" * 5000)
     assert read_message(zeros, pb.RangeRequest()).limit == 10
     for sign in (b"", b"-"):
-        with pytest.raises(JsonError, match="invalid value for int64 field limit"):
+        with pytest.raises(JsonError, match="limit must be an integer"):
             read_message(b'{"limit":1e%s%s}' % (sign, b"9" * 5000), pb.RangeRequest())
 
 

@@ -491,7 +491,10 @@ def test_the_gateway_answers_like_etcd(http_sides: HttpSides, name: str) -> None
                 b"{current}", b"%d" % (revision + number)
             )
             lines.append(f"{request.method} {request.target} {request.body[:200]!r}")
-            lines.append(side.ask(request._replace(body=body)))
+            answer = side.ask(request._replace(body=body))
+            if name.startswith(("json-", "txn-two-")):  # Each has its own words for a malformed request.
+                answer = re.sub(r'("code":3,"message":)"(?!etcdserver: ).*"', r"\1TEXT", answer)
+            lines.append(answer)
         answers.append("\n".join(lines))
     theirs, ours = answers
     difference = difflib.unified_diff(

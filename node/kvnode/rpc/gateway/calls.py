@@ -13,7 +13,7 @@ from kvnode.api.wrapped_call import AwaitedCall
 from kvnode.base.turn import Turn
 from kvnode.rpc.gateway.routes import MessageTypes
 from kvnode.rpc.json.pieces import Parts
-from kvnode.rpc.json.reader import JsonError, read_message
+from kvnode.rpc.json.reader import MAX_VALUES, JsonError, read_message
 from kvnode.rpc.json.splitter import JsonSplitter
 from kvnode.rpc.json.writer import write_message
 from kvnode.rpc.stats import MethodStats, RpcStats
@@ -52,9 +52,9 @@ _json_thread: Final = ThreadPoolExecutor(1, "kvnode-json")
 class RequestLimits:
     """How large a caller's requests may be."""
 
-    __slots__ = ("body_bytes", "message_bytes", "refusal")
+    __slots__ = ("body_bytes", "message_bytes", "refusal", "values")
 
-    def __init__(self, message_bytes: int, refusal: KvError | None = None) -> None:
+    def __init__(self, message_bytes: int, refusal: KvError | None = None, *, txn_ops: int = 0) -> None:
         #: A caller that fails authentication gets lower limits, and this error if it exceeds them.  None for
         #: all other callers.
         self.refusal = refusal
@@ -62,6 +62,8 @@ class RequestLimits:
         self.message_bytes = message_bytes
         #: Limit on the JSON, where base64 makes bytes a third longer, and names and spaces need room.
         self.body_bytes = 2 * message_bytes
+        #: Limit on the JSON's values.  Each operation of a transaction's three lists has fewer than 16.
+        self.values = max(MAX_VALUES, 3 * 16 * txn_ops)
 
     def check(self, size_bytes: int) -> None:
         """Raise ``KvError`` for a message that is too large."""
@@ -150,7 +152,7 @@ async def read_requests(
 ) -> AsyncIterator[bytes]:
     """Yield the requests of a stream, serialized, as they arrive; raises ``KvError``."""
     splitter = JsonSplitter()
-    read = partial(read_payload, types)
+    read = partial(read_payload, types, limits)
     is_end = False
     last_request_bytes = 0
     try:
@@ -176,9 +178,9 @@ async def read_requests(
         raise RpcError(StatusCode.INVALID_ARGUMENT, f"Failed to decode request: {error}") from error
 
 
-def read_payload(types: MessageTypes, body: bytes) -> bytes:
+def read_payload(types: MessageTypes, limits: RequestLimits, body: bytes) -> bytes:
     """Convert the JSON ``body`` into a serialized message; raises ``JsonError``."""
-    return read_message(body, types.request()).SerializeToString()
+    return read_message(body, types.request(), limits.values).SerializeToString()
 
 
 class Converter:

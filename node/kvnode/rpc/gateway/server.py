@@ -1,7 +1,7 @@
 """The JSON gateway: the services' methods for clients that speak HTTP and JSON.
 
-Paths, names and errors match etcd's gateway.  This module converts between JSON and protobuf messages,
-and calls the methods like any other transport.
+Paths, names and status codes match etcd's gateway.  This module converts between JSON and protobuf
+messages, and calls the methods like any other transport.
 """
 
 from __future__ import annotations
@@ -89,6 +89,7 @@ class Gateway:
         stats: RpcStats,
         *,
         max_request_bytes: int,
+        max_txn_ops: int = 0,
         refusal_of: Callable[[Call], Awaitable[KvError | None]] | None = None,
         refuses_certificates: Callable[[], bool] = lambda: False,
         budget: MemoryBudget | None = None,
@@ -98,6 +99,7 @@ class Gateway:
             methods: What can be called.
             stats: Counts the calls, together with the gRPC calls.
             max_request_bytes: The value of ``--max-request-bytes``.
+            max_txn_ops: The value of ``--max-txn-ops``.
             refusal_of: Returns why a caller is not accepted; its large requests get this error.  Small ones
                 still reach the method, because some methods are open to anybody.  None accepts all.
             refuses_certificates: Whether to refuse callers with a certificate.  They may expect to act as the
@@ -106,7 +108,7 @@ class Gateway:
         """
         self._methods = {method.path: method for method in methods}
         self._stats = stats
-        self._limits = RequestLimits(max_request_bytes + REQUEST_OVERHEAD_BYTES)
+        self._limits = RequestLimits(max_request_bytes + REQUEST_OVERHEAD_BYTES, txn_ops=max_txn_ops)
         self._refusal_of = refusal_of
         self._converter = Converter((budget or MemoryBudget()).answers)
         self._refuses_certificates = refuses_certificates
@@ -280,7 +282,7 @@ class Gateway:
     async def _payload(self, types: MessageTypes, body: bytes, caller: _Caller) -> bytes:
         """Convert the JSON ``body`` into a serialized message; raises ``KvError``."""
         try:
-            payload = await in_thread_if_large(len(body), partial(read_payload, types), body)
+            payload = await in_thread_if_large(len(body), partial(read_payload, types, caller.limits), body)
         except JsonError as error:
             raise RpcError(StatusCode.INVALID_ARGUMENT, str(error)) from error
         caller.limits.check(len(payload))

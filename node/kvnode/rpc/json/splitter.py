@@ -5,17 +5,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvnode.base.pieces import add_piece
-from kvnode.rpc.json.reader import JsonError, as_text
-from kvnode.rpc.json.syntax import UNEXPECTED_END, syntax_error
+from kvnode.rpc.json.reader import JsonError, check_beginning
 
 __all__ = ["JsonSplitter"]
 
-#: Patterns for bytes as they arrive: the start of a value, a change of depth, the end of a word or number,
-#: and the content of a string.  The bytes need no decoding: JSON's syntax is ASCII, and in UTF-8 an ASCII
-#: byte is never part of another character.
+#: Patterns for bytes as they arrive: the start of a value, a change of depth, and the content of a string.
+#: They need no decoding: JSON's syntax is ASCII, and in UTF-8 an ASCII byte is never part of another
+#: character.
 _VALUE_START: Final = re.compile(rb"[^ \t\r\n]")
 _BRACKET_OR_QUOTE: Final = re.compile(rb"[\[{\]}\"]")
-_DELIMITER: Final = re.compile(rb"[^-+._a-zA-Z0-9]")
 _IN_STRING: Final = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
 _BACKSLASH: Final = 0x5C
 #: An incomplete value is checked for syntax errors up to this size.
@@ -45,10 +43,9 @@ class JsonSplitter:
             JsonError: The data are not JSON, or end within a value.
         """
         if not data:
-            if self._pattern is _DELIMITER:
-                yield self._finish_value(b"")
-            elif self._pieces:
-                raise JsonError(syntax_error(as_text(self._finish_value(b""))) or UNEXPECTED_END)
+            if self._pieces:
+                check_beginning(self._finish_value(b""))
+                raise JsonError("invalid JSON: the stream ends within a value")
             return
         data, self._pending_backslash = self._pending_backslash + data, b""
         start = position = 0
@@ -58,7 +55,9 @@ class JsonSplitter:
                 if match is None:
                     return
                 start = position = match.start()
-                self._pattern = _BRACKET_OR_QUOTE if match[0] in b'{["' else _DELIMITER
+                if match[0] != b"{":
+                    raise JsonError("a request must be a JSON object")
+                self._pattern = _BRACKET_OR_QUOTE
             if self._pattern is _IN_STRING:
                 position = _IN_STRING.match(data, position).end()  # type: ignore[union-attr]  # always matches
                 if position == len(data):
@@ -73,15 +72,10 @@ class JsonSplitter:
                 if match is None:
                     break
                 position = match.end()
-                if match[0] == b'"' and self._pattern is _BRACKET_OR_QUOTE:
+                if match[0] == b'"':
                     self._pattern = _IN_STRING
                     continue
-                if self._pattern is _DELIMITER:
-                    # A bare word or number is never a valid request.  Include the text after it, which the
-                    # error message needs.
-                    position = len(data)
-                else:
-                    self._depth += 1 if match[0] in b"{[" else -1
+                self._depth += 1 if match[0] in b"{[" else -1
             if self._depth <= 0:
                 yield self._finish_value(data[start:position])
                 start = position
@@ -97,9 +91,7 @@ class JsonSplitter:
         # Report syntax errors early: the client may be waiting.  Check again only when the size has doubled.
         if 2 * self._checked_bytes <= self.held_bytes <= _CHECKED_BYTES:
             self._checked_bytes = self.held_bytes
-            error = syntax_error(as_text(b"".join(self._pieces)))
-            if error is not None and error != UNEXPECTED_END:
-                raise JsonError(error)
+            check_beginning(b"".join(self._pieces))
 
     def _finish_value(self, piece: bytes) -> bytes:
         value = b"".join((*self._pieces, piece))
