@@ -12,6 +12,7 @@ from typing import NamedTuple
 from kvnode.api.gate import Gate
 from kvnode.pb.rpc_pb2 import AlarmType, RangeRequest
 from kvnode.read.range_read import execute_range
+from kvnode.server.core.outcomes import resolver
 from kvnode.server.errors import NoLeaderError
 from kvnode.status import KvError, ReasonCode
 
@@ -169,39 +170,45 @@ class Probes:
         await self._disk_io()
         if member.consensus.node.leader_id:
             await self._not_aside()
-        leader_lost = asyncio.Event()
+        loop = asyncio.get_running_loop()
+        read: asyncio.Future[None] = loop.create_future()
+        end = resolver(read)
+        timer: asyncio.TimerHandle
 
         def check_leader() -> None:
             if member.consensus.node.is_leaderless:
-                leader_lost.set()
+                end(NoLeaderError())
+
+        def check() -> None:
+            nonlocal timer
+            timer = loop.call_later(DISK_CHECK_S, check)
+            check_leader()  # an early election may have failed
+            if not read.done() and (failure := self._disk_failure()):
+                read.set_exception(failure)
 
         unsubscribe = member.consensus.on_leader_change(check_leader)
-        check_leader()
-        read_task = asyncio.ensure_future(member.consensus.confirm_linearizable(may_be_early=True))
-        loss_task = asyncio.ensure_future(leader_lost.wait())
+        timer = loop.call_later(DISK_CHECK_S, check)
         try:
-            while not (read_task.done() or loss_task.done()):
-                await asyncio.wait(
-                    (read_task, loss_task), timeout=DISK_CHECK_S, return_when=asyncio.FIRST_COMPLETED
-                )
-                await self._disk_io()
-                check_leader()  # an early election may have failed
-            if not read_task.done():
-                raise NoLeaderError
-            read_task.result()
+            check_leader()
+            member.consensus.linearizable(end, is_urgent=True)
+            await read
         finally:
             unsubscribe()
-            loss_task.cancel()
-            read_task.cancel()
+            timer.cancel()
+        await self._disk_io()
 
     async def _data_corruption(self) -> None:
         if self._member.applier.is_corrupt or self._member.applier.has_corrupt_data:
             raise _FailedCheckError("alarm activated: CORRUPT")
 
     async def _disk_io(self) -> None:
-        stalled_s = self._member.disk.stalled_s
-        if stalled_s:
-            raise _FailedCheckError(f"a write to the disk has been under way for {stalled_s:.1f} s")
+        if failure := self._disk_failure():
+            raise failure
+
+    def _disk_failure(self) -> _FailedCheckError | None:
+        if stalled_s := self._member.disk.stalled_s:
+            return _FailedCheckError(f"a write to the disk has been under way for {stalled_s:.1f} s")
+        return None
 
     async def _published(self) -> None:
         if not self._member.is_published:
