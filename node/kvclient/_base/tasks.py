@@ -30,15 +30,17 @@ class Releases:
         self._running: set[asyncio.Task[Any]] = set()
         #: The releases that `wait` starts, when the client is closed.
         self.at_close: set[Callable[[], Coroutine[Any, Any, None]]] = set()
+        #: The leases of released locks; see `kvclient._recipes.spares`.
+        self.spares: object = None
 
-    def _start(self, release: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def start(self, release: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = in_background(release)
         self._running.add(task)
         task.add_done_callback(self._running.discard)
         return task
 
     async def run(self, release: Coroutine[Any, Any, T]) -> T:
-        task = self._start(release)
+        task = self.start(release)
         # Not asyncio.shield: in Python 3.14 it logs the task's error if the caller was cancelled.
         await asyncio.wait([task])
         return task.result()
@@ -49,12 +51,12 @@ class Releases:
         If the caller is cancelled, wait up to ``_GRACE_S`` longer.  That takes a loop, because in a cancelled
         anyio scope every ``await`` is cancelled again.
         """
-        while self.at_close:
-            self._start(self.at_close.pop()())
         loop = asyncio.get_running_loop()
         cancellation = None
         deadline_s = loop.time() + timeout_s
-        while self._running and loop.time() < deadline_s:
+        while self.at_close or (self._running and loop.time() < deadline_s):
+            while self.at_close:  # A release may add one.
+                self.start(self.at_close.pop()())
             try:
                 await asyncio.wait(self._running, timeout=deadline_s - loop.time())
             except asyncio.CancelledError as error:

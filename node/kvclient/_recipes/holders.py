@@ -7,13 +7,16 @@ import os
 import weakref
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, field
+from math import inf
 
 from kvnode.pb import rpc_pb2
 
+from kvclient._base import real_time as time
 from kvclient._base.arguments import check_seconds, whole_seconds
 from kvclient._recipes.election import Election
 from kvclient._recipes.lock import Mutex
 from kvclient._recipes.session import Session
+from kvclient._recipes.spares import spares_of
 from kvclient._recipes.state import State
 from kvclient._recipes.tenure import OnLost
 from kvclient._recipes.tracker import STALE_AFTER_S, Tracker
@@ -25,6 +28,10 @@ from kvclient.records import Record
 
 __all__ = ["BaseElection", "BaseLease", "BaseLock", "Holder", "Leased"]
 
+#: Only a lock that was held this briefly leaves its lease to the next.  Its release is a deletion, which
+#: can't show who has deleted the key if it must be repeated.  Otherwise the key is read first.
+BRIEF_S = 0.25
+
 
 @dataclass(eq=False)
 class Holder:
@@ -34,6 +41,7 @@ class Holder:
     owner: weakref.ref[object]
     tenure: Mutex | Election | None = None
     was_lost: bool = False
+    locked_s: float = -inf
     pid: int = field(default_factory=os.getpid)
 
     @property
@@ -50,15 +58,22 @@ class Holder:
         return self.session._has_ended() or bool(self.tenure and self.tenure._has_ended())
 
     async def end(self) -> bool:
-        """Revoke the lease, which deletes the keys that depend on it.  Return whether nothing was lost."""
+        """Delete the lease's keys, usually by revoking it.  Return whether nothing was lost."""
         return await self.session.client._connections.releases.run(self._end())
 
     async def _end(self) -> bool:
+        session, spares, is_free = self.session, spares_of(self.session.client), False
         try:
             if self.tenure:
-                await self.tenure._finish()
+                is_repeated = time.monotonic() < self.locked_s + BRIEF_S and spares.note_release()
+                is_free = await self.tenure._finish(deletes=is_repeated)
         finally:
-            self.was_lost = not await self.session.close() or self.has_ended()
+            if is_free and session._task is not None and not self.has_ended():
+                # Another thread may end this holder again, when the lease already serves the next lock.
+                self.session = Session(session.client)
+                spares.keep(session)
+            else:
+                self.was_lost = not await session.close() or self.has_ended()
         return not self.was_lost
 
 
@@ -239,10 +254,21 @@ class BaseLock(Leased):
         return self._timeout_s if timeout is None else None if timeout == -1 else timeout
 
     async def _lock(self, holder: Holder, timeout_s: float | None) -> None:
+        own = holder.session
+        if spare := spares_of(self._client).take(self._ttl_s):
+            try:
+                await self._lock_with(spare, holder, timeout_s)
+                return
+            except LeaseNotFoundError:  # It was revoked while it held nothing.
+                self._client._connections.releases.start(spare.close())
+        await self._lock_with(own, holder, timeout_s)
+
+    async def _lock_with(self, session: Session, holder: Holder, timeout_s: float | None) -> None:
         # The mutex reports a lost lease, so the session need not log it.
-        holder.session._loss_reporters += 1
-        holder.tenure = Mutex(holder.session, self._name, on_lost=self._on_lost)
+        session._loss_reporters += 1
+        holder.session, holder.tenure = session, Mutex(session, self._name, on_lost=self._on_lost)
         await holder.tenure.lock(timeout_s=timeout_s)
+        holder.locked_s = time.monotonic()
 
     def _add(self, holder: Holder) -> None:
         self._holders.append(holder)

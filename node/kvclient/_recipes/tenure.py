@@ -234,19 +234,30 @@ class Tenure:
             self._start_sweep()
             raise
 
-    async def _finish(self) -> None:
-        """Check the key for the last time, before the end of the session deletes it."""
+    async def _finish(self, *, deletes: bool = False) -> bool:
+        """Check the key for the last time, before the end of the session deletes it.
+
+        With ``deletes``, the check may be a deletion.  Return whether that has surely freed the session.
+        """
         self._stop_monitoring()
         if sweep := self._session._sweeps.get(self._name):
             sweep.cancel()
+        session, place, was_deleted = self._session, self._held_place, None
         try:
             # If the check fails, rely on the last renewal, which shows that the lease is alive.
             with suppress(KvClientError):
+                if place and deletes and not sweep and not self._has_ended():
+                    was_deleted = await session._former_places.leave(
+                        session.client, place.key, place.create_revision
+                    )
+                    if was_deleted is False:
+                        self._lose()
                 # Unlike `owned`, this doesn't read the whole queue, which would slow down a busy lock.
-                if self._held_place and not await self._confirm(partial(find, self._session.client)):
+                elif place and not await self._confirm(partial(find, session.client)):
                     self._lose()
         finally:
             self._held_place = None
+        return bool(was_deleted)
 
     async def _watch_key(self, place: Place) -> None:
         while True:

@@ -134,7 +134,7 @@ class Lock(_AsyncLeased, BaseLock):
         return self
 
     async def _acquire(self, timeout_s: float | None) -> None:
-        holder = await self._begin()
+        holder = self._new_holder()
         try:
             await self._lock(holder, timeout_s)
         except BaseException:

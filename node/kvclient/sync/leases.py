@@ -180,8 +180,9 @@ class Lock(_InThread, BaseLock):
         return self
 
     def _acquire(self, timeout_s: float | None) -> None:
-        holder = self._begin()
+        holder = self._new_holder()
         try:
+            self._runner.hold(holder)
             self._runner.run(self._lock(holder, timeout_s))
         except BaseException:
             self._end(holder)

@@ -1,0 +1,189 @@
+"""A repeated lock reuses its lease, without hiding a loss or delaying a successor."""
+
+import asyncio
+import subprocess
+import sys
+from math import inf
+
+import pytest
+from kvclient import LockLostError, aio, sync
+from kvclient._recipes import holders, spares
+from kvtest.faulty_relay import FaultyRelay
+from kvtest.waiting import DEADLINE_S, wait_until
+
+PATIENT = {"timeout_s": DEADLINE_S, "dial_timeout_s": DEADLINE_S}
+#: So long that no renewal counts as a request, and every lease is fresh.
+TTL_S = 100_000
+
+
+@pytest.fixture(autouse=True)
+def _every_lock_is_brief(monkeypatch):
+    monkeypatch.setattr(holders, "BRIEF_S", inf)
+    monkeypatch.setattr(spares, "SPARE_S", 10 * DEADLINE_S)
+
+
+@pytest.fixture
+def kv(single):
+    with sync.Client(single.endpoints, **PATIENT) as connected:
+        yield connected
+
+
+@pytest.fixture
+def lives(single):
+    return lambda lease: int(single[0].post("/v3/lease/timetolive", {"ID": str(lease)}).get("TTL", 0)) > 0
+
+
+def lease_of(lock):
+    return int(lock.held_condition.key.rpartition(b"/")[2], 16)
+
+
+def take(kv, name, ttl_s=TTL_S):
+    with kv.lock(name, ttl_s=ttl_s) as lock:
+        return lease_of(lock)
+
+
+def spare(kv, name):
+    take(kv, name)
+    return take(kv, name)
+
+
+def test_the_second_lock_leaves_its_lease_until_the_client_closes(single, kv, space, lives):
+    with sync.Client(single.endpoints, **PATIENT) as own:
+        first, *later = (take(own, f"{space}{number}") for number in range(4))
+        assert (lives(first), len(set(later)), lives(later[0])) == (False, 1, True)
+        assert kv.get_keys(space) == []
+        assert take(own, space, TTL_S + 1) != later[0]
+    assert not lives(later[0])
+
+
+def test_an_unused_lease_is_revoked(kv, space, lives, monkeypatch):
+    monkeypatch.setattr(spares.Spares, "note_release", lambda _: True)
+    monkeypatch.setattr(spares, "SPARE_S", 0.01)
+    lease = take(kv, space)
+    wait_until(lambda: not lives(lease))
+
+
+def test_a_long_lock_or_an_old_lease_is_not_reused(kv, space, lives, monkeypatch):
+    old = spare(kv, space)
+    monkeypatch.setattr(spares, "FRESH_SHARE", 1)
+    monkeypatch.setattr(holders, "BRIEF_S", 0)
+    new = take(kv, space)
+    assert (new != old, lives(new)) == (True, False)
+    wait_until(lambda: not lives(old))
+
+
+def test_a_lease_that_was_revoked_while_idle_is_replaced(single, kv, space, caplog):
+    lease = spare(kv, space)
+    single[0].post("/v3/lease/revoke", {"ID": str(lease)})
+    assert take(kv, space) != lease
+    assert "lost" not in caplog.text
+
+
+@pytest.mark.parametrize("loss", ["key", "lease"])
+def test_a_loss_is_reported_and_the_next_lock_is_sound(single, kv, space, loss):
+    lease, lock = spare(kv, space), kv.lock(space, ttl_s=TTL_S)
+    lock.acquire()
+    assert lease_of(lock) == lease
+    kv.delete_prefix(space) if loss == "key" else single[0].post("/v3/lease/revoke", {"ID": str(lease)})
+    with pytest.raises(LockLostError):
+        lock.release()
+    assert lock.is_lost
+    assert take(kv, space) != lease
+
+
+def test_an_earlier_lock_cannot_touch_the_next(kv, space):
+    spare(kv, space)
+    with kv.lock(space, ttl_s=TTL_S) as earlier:
+        condition, holder = earlier.held_condition, earlier._current()
+    with kv.lock(space, ttl_s=TTL_S) as later:
+        assert later.held_condition.key == condition.key
+        assert later.revision > earlier.revision
+        assert not kv.txn([condition]).succeeded
+        earlier._end(holder)  # as a second thread that releases at the same time
+        assert later.owned()
+
+
+@pytest.mark.parametrize("moment", ["before", "after", "late"])
+@pytest.mark.parametrize("number", [6, 7, 8], ids=["release", "acquire", "next-release"])
+def test_a_lost_request_or_answer_leaves_no_key_and_is_no_loss(
+    single, kv, space, number, moment, monkeypatch
+):
+    monkeypatch.setattr("kvclient._recipes.tenure._WATCH_AFTER_S", DEADLINE_S)
+    monkeypatch.setattr("kvclient._services.lease._FIRST_RENEWAL_S", DEADLINE_S)
+    port = int(single.endpoints[0].rpartition(":")[2])
+    with FaultyRelay(port, number, moment) as relay, sync.Client(relay.endpoint, **PATIENT) as own:
+        for _ in range(3):
+            take(own, space)
+            assert kv.get_keys(space) == []
+        assert relay.was_reached
+        with own.lock(space, ttl_s=TTL_S) as lock:
+            relay.deliver()
+            assert lock.owned()
+        assert kv.get_keys(space) == []
+
+
+async def test_tasks_never_share_a_lease_and_a_closing_client_leaves_none(single, space, lives):
+    held, seen = set(), set()
+
+    async def work(name):
+        for _ in range(5):
+            async with client.lock(space + name, ttl_s=TTL_S) as lock:
+                lease = lease_of(lock)
+                assert lease not in held
+                held.add(lease)
+                seen.add(lease)
+                await client.get(space)
+                held.remove(lease)
+
+    async with aio.Client(single.endpoints, **PATIENT) as client:
+        await asyncio.gather(*map(work, "aabc"))
+        lock = client.lock(space, ttl_s=TTL_S)
+        await lock.acquire()
+        release = asyncio.create_task(lock.release())
+        await asyncio.sleep(0)
+    await release
+    assert len(seen) <= 5
+    assert not any(map(lives, seen))
+
+
+PROGRAM = f"""
+import os, sys
+from kvclient import sync
+from kvclient._recipes import holders, spares
+
+holders.BRIEF_S = spares.SPARE_S = 1000
+kv = sync.Client(sys.argv[1], **{PATIENT})
+
+def take():
+    with kv.lock(sys.argv[2], ttl_s={TTL_S}) as lock:
+        return lock.held_condition.key
+
+take()
+key = take()
+"""
+
+
+def run(single, space, ending):
+    command = [sys.executable, "-c", PROGRAM + ending, single.endpoints[0], space]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
+    assert (done.returncode, "Traceback" in done.stderr) == (0, False), done.stderr
+
+
+def test_a_forked_child_neither_uses_nor_revokes_its_parents_lease(single, space):
+    ending = """
+if not os.fork():
+    keys = take(), take(), take()
+    kv.close()
+    os._exit(key in keys or keys[1] != keys[2])
+assert os.wait()[1] == 0
+assert take() == key
+kv.close()
+"""
+    run(single, space, ending)
+
+
+@pytest.mark.parametrize("ending", ["", "os._exit(0)"], ids=["exit", "crash"])
+def test_a_process_that_ends_with_a_spare_lease_delays_nobody(single, kv, space, ending):
+    run(single, space, ending)
+    with kv.lock(space, timeout_s=0) as lock:
+        assert lock.owned()
