@@ -16,15 +16,13 @@ from typing import Final
 
 from kvnode.pb import rpc_pb2
 
+from kvclient._base.secret import STAND_IN_SUFFIXES, without_stand_in
 from kvclient._base.single_flight import SingleFlight
 from kvclient.errors import AuthenticationFailedError, KvClientError
 
-__all__ = ["Credentials", "Metadata", "Tokens", "token_metadata", "without_stand_in"]
+__all__ = ["Credentials", "Metadata", "Tokens", "token_metadata"]
 
 Metadata = tuple[tuple[str, str], ...]
-
-_STAND_IN_SUFFIXES: Final = ("+next", "+next2")
-"""Of the two users that take turns at having a KVUser's new password during a rotation's grace period."""
 
 _NOT_ENABLED: Final = "etcdserver: authentication is not enabled"
 _USER_EMPTY: Final = "etcdserver: user name is empty"
@@ -135,7 +133,7 @@ class Tokens:
                 # The Secret has just changed, so a rotation may be under way, in which only a stand-in has
                 # the new password.  A pod can see that password before the operator has updated the user
                 # name in the Secret.  So try the stand-ins.
-                for suffix in _STAND_IN_SUFFIXES:
+                for suffix in STAND_IN_SUFFIXES:
                     request.name = without_stand_in(latest.user) + suffix
                     self._credentials = Credentials(request.name, request.password)
                     with suppress(AuthenticationFailedError):
@@ -144,11 +142,6 @@ class Tokens:
             else:
                 raise
         return (await self.authenticate(request)).token
-
-
-def without_stand_in(user: str) -> str:
-    """Return the KVUser's own user name, if ``user`` is one of its stand-ins."""
-    return next((user.removesuffix(suffix) for suffix in _STAND_IN_SUFFIXES if user.endswith(suffix)), user)
 
 
 def token_metadata(token: str) -> Metadata:

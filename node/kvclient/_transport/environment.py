@@ -1,35 +1,29 @@
-"""Finds endpoints and credentials in a mounted Secret and in environment variables.
-
-The Secret of a KVUser is mounted as a folder, and the kubelet keeps its files up to date.  Variables keep the
-values that they had when the container started.  So if a variable came from that Secret, the file wins.
-"""
+"""Finds endpoints and credentials in environment variables, and in a mounted Secret (`_base.secret`)."""
 
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
-from typing import Final, Protocol, Self, TypeVar
+from typing import Any, Final, Protocol, Self, TypeVar
 from weakref import WeakKeyDictionary
 
+from kvclient._base import secret
 from kvclient._base.receipt_keys import NESTED_RECEIPTS
 from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
 from kvclient._transport.endpoints import Endpoint, parse_endpoints
 from kvclient.tls import TlsConfig
-from kvclient.tokens import Credentials, without_stand_in
+from kvclient.tokens import Credentials
 
-__all__ = [
-    "DEFAULT_FOLDER",
-    "FOLDER_VARIABLE",
-    "Access",
-    "FollowedSecret",
-    "client_from_env",
-    "endpoints_in_use",
-    "refuse_empty_variables",
-]
+__all__ = ["Access", "FollowedSecret", "client_from_env", "endpoints_in_use", "refuse_empty_variables"]
 
-FOLDER_VARIABLE: Final = "KVCLUSTER_CREDENTIALS"
-DEFAULT_FOLDER: Final = "/etc/kvcluster/client"
+#: The fields of `Access` that a Secret can fill, by the names of kvctl's options.
+_FIELDS: Final = {
+    "user": "user",
+    "password": "password",
+    "cacert": "ca_file",
+    "cert": "cert_file",
+    "key": "key_file",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, repr=False)
@@ -52,7 +46,7 @@ class Access:
     def from_variables(cls) -> Self:
         refuse_empty_variables()
         return cls(
-            endpoints=_split(_variable("ENDPOINTS")),
+            endpoints=secret.split(_variable("ENDPOINTS")),
             user=_variable("USER"),
             password=_variable("PASSWORD"),
             ca_file=_variable("CACERT"),
@@ -67,54 +61,40 @@ class Access:
         Raises:
             ValueError: ``KVCLUSTER_CREDENTIALS`` names no folder, or a file in it can't be read.
         """
-        folder = _folder()
-        if folder is None:
-            return self
-        secret_endpoints, name, password = _read(folder, "endpoints", "username", "password")
-        endpoints = _split(secret_endpoints)
-        if self.is_for_other_cluster(endpoints):
-            return self
-        resolved = self
-        if endpoints and list(self.endpoints) in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS"))):
-            resolved = replace(resolved, endpoints=endpoints)
-        # During a password rotation, the Secret may name a stand-in (NAME+next) with the new password.
-        names = {without_stand_in(user) for user in ((self.user or "").partition(":")[0], name)}
-        is_user_from_secret = self.user == os.environ.get("ETCDCTL_USER") and len(names) == 1
-        if name and password and not self.password and (is_user_from_secret or self.user in (None, name)):
-            resolved = replace(resolved, user=name, password=password)
+        given = {
+            option: value for option, field in _FIELDS.items() if (value := getattr(self, field)) is not None
+        }
+        endpoints, options = secret.completed(list(self.endpoints), given)
+        changes: dict[str, Any] = {
+            field: options.get(option)
+            for option, field in _FIELDS.items()
+            if options.get(option) != given.get(option)
+        }
+        if endpoints != list(self.endpoints):
+            changes["endpoints"] = endpoints
+        if folder := self.secret_folder():
+            changes["receipts_under"] = secret.read(folder, RECEIPTS_ENTRY)[0] or self.receipts_under
+        return replace(self, **changes)
 
-        def file(given: str | None, name: str) -> str | None:
-            path = folder / name
-            if given and Path(given) != path:
-                return given
-            return str(path) if path.exists() else None
-
-        return replace(
-            resolved,
-            ca_file=file(self.ca_file, "ca.crt"),
-            cert_file=file(self.cert_file, "tls.crt"),
-            key_file=file(self.key_file, "tls.key"),
-            receipts_under=_read(folder, RECEIPTS_ENTRY)[0] or self.receipts_under,
-        )
-
-    def is_for_other_cluster(self, secret_endpoints: Sequence[str]) -> bool:
-        return bool(secret_endpoints) and not _addresses(self.endpoints) <= _addresses(secret_endpoints)
+    def secret_folder(self) -> str | None:
+        """Return where the Secret is mounted, unless it is for another cluster.  Raises ValueError."""
+        folder = secret.folder()
+        own = secret.split(*secret.read(folder, "endpoints")) if folder else []
+        return folder if secret.applies_to(list(self.endpoints), own) else None
 
     def has_endpoints_of_secret(self) -> bool:
         """Whether the endpoints come from the Secret, as a file or as a variable.  Raises ValueError."""
-        secret_endpoints = Access().with_secret().endpoints
-        is_explicit = list(self.endpoints) not in ([], _split(os.environ.get("ETCDCTL_ENDPOINTS")))
-        if not secret_endpoints or is_explicit:
-            return False
-        return _addresses(self.endpoints) <= _addresses(secret_endpoints)
+        own, given = secret.completed([], {})[0], list(self.endpoints)
+        return bool(own) and not secret.are_explicit(given) and secret.applies_to(given, own)
 
     def required_endpoints(self) -> Sequence[str]:
         """Raises ValueError if there are none."""
         if not self.endpoints:
+            folder = secret.folder() or secret.DEFAULT_FOLDER
             raise ValueError(
-                f"found no endpoints: mount the Secret of a KVUser at {_folder() or DEFAULT_FOLDER},"
-                f" name its folder in {FOLDER_VARIABLE}, or set KVCTL_ENDPOINTS, as `kvctl dev` prints it."
-                " With pytest, import the program inside a test that has the fixture kvcluster_env"
+                f"found no endpoints: mount the Secret of a KVUser at {folder},"
+                f" name its folder in {secret.FOLDER_VARIABLE}, or set KVCTL_ENDPOINTS, as `kvctl dev`"
+                " prints it. With pytest, import the program inside a test that has the fixture kvcluster_env"
             )
         return self.endpoints
 
@@ -204,9 +184,9 @@ def client_from_env(
         prefix = _named_prefix(given)
     options |= {"tls": resolved.tls(), "credentials": resolved.credentials(), "prefix": prefix or ""}
     client = kind(resolved.required_endpoints(), **options)
-    secret = FollowedSecret(given)
-    secret.attach(client)
-    _endpoints_of[secret] = resolved.endpoints
+    followed = FollowedSecret(given)
+    followed.attach(client)
+    _endpoints_of[followed] = resolved.endpoints
     return client
 
 
@@ -219,55 +199,23 @@ def refuse_empty_variables() -> None:
     """Raise ValueError where the default would be another cluster, or no TLS."""
     for option in "ENDPOINTS", "CACERT", "CERT", "KEY":
         name = f"KVCTL_{option}" if f"KVCTL_{option}" in os.environ else f"ETCDCTL_{option}"
-        if name in os.environ and not _split(os.environ[name]):
+        if name in os.environ and not secret.split(os.environ[name]):
             raise ValueError(f"{name} is empty: give it a value, or unset it")
 
 
 def _named_prefix(given: Access) -> str:
     if PREFIX_ENTRY in os.environ:
         return os.environ[PREFIX_ENTRY]
-    folder = _folder()
-    if folder is None or given.is_for_other_cluster(_split(*_read(folder, "endpoints"))):
+    if (folder := given.secret_folder()) is None:
         return ""
     # Without this error, the program's keys would move as soon as the Secret got the entry.
-    if not (folder / PREFIX_ENTRY).exists():
+    if not os.path.exists(os.path.join(folder, PREFIX_ENTRY)):
         raise ValueError(
             f"the Secret at {folder} names no prefix, because its KVUser has none."
             f" Set the variable {PREFIX_ENTRY}"
         )
-    return _read(folder, PREFIX_ENTRY)[0]
+    return secret.read(folder, PREFIX_ENTRY)[0]
 
 
 def _variable(name: str) -> str | None:
     return os.environ.get(f"KVCTL_{name}") or os.environ.get(f"ETCDCTL_{name}") or None
-
-
-def _folder() -> Path | None:
-    named = os.environ.get(FOLDER_VARIABLE)
-    folder = Path(named or DEFAULT_FOLDER)
-    if os.path.isdir(folder):
-        return folder
-    if named:
-        raise ValueError(f"{FOLDER_VARIABLE} names {named}, which is not a folder")
-    return None
-
-
-def _read(folder: Path, *names: str) -> list[str]:
-    """Return the contents of files.  A missing file counts as empty."""
-    texts = []
-    for name in names:
-        try:
-            texts.append((folder / name).read_text("utf-8-sig").rstrip("\r\n"))
-        except FileNotFoundError:
-            texts.append("")
-        except (OSError, UnicodeError) as error:
-            raise ValueError(f"can't read {folder / name}: {error}") from None
-    return texts
-
-
-def _split(text: str | None) -> list[str]:
-    return (text or "").replace(",", " ").split()
-
-
-def _addresses(endpoints: Sequence[str]) -> set[str]:
-    return {endpoint.rpartition("://")[2].rstrip("/") for endpoint in endpoints}

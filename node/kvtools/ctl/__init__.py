@@ -31,10 +31,11 @@ def main() -> None:
     name = os.path.basename(sys.argv[0]).removesuffix(".exe")
     # Try the quick way, which avoids the slow imports.  It returns None if the full command must run.
     is_on_keys = not {"get", "put", "del"}.isdisjoint(sys.argv)
-    if is_on_keys or (name == "etcdctl" and "health" in sys.argv):
+    if is_on_keys or "health" in sys.argv:
         from kvtools.ctl.plain import on_keys, probe
 
-        if (status := (on_keys if is_on_keys else probe)(sys.argv[1:])) is not None:
+        status = on_keys(sys.argv[1:]) if is_on_keys else probe(sys.argv[1:], is_etcdctl=name == "etcdctl")
+        if status is not None:
             os._exit(status)
     from kvtools.ctl.children import turn_off_fork_handler
 

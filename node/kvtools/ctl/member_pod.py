@@ -4,17 +4,15 @@ A KVUser's Secret names its endpoints, and applies only to those.  The files in 
 """
 
 import os
-from collections.abc import Iterable
-from urllib.parse import urlsplit
 
-from kvclient._transport.environment import FOLDER_VARIABLE
+from kvclient._base.secret import FOLDER_VARIABLE
 
 __all__ = ["leaves_own_cluster"]
 
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
-def leaves_own_cluster(endpoints: Iterable[str]) -> bool:
+def leaves_own_cluster(endpoints: list[str]) -> bool:
     """Whether this is a member's pod, and an endpoint is neither this pod nor a name of its cluster."""
     domain = os.environ.get("ETCD_PEER_DOMAIN", "")  # NAME-peers.NAMESPACE.svc
     if not domain.endswith(".svc") or os.environ.get(FOLDER_VARIABLE):
@@ -24,13 +22,10 @@ def leaves_own_cluster(endpoints: Iterable[str]) -> bool:
     services = {name + suffix for name in (peers, peers.removesuffix("-peers")) for suffix in suffixes}
     pod_domains = {peers + suffix for suffix in suffixes}
     own_hosts = {*_LOOPBACK, *services}
-    return not all(
-        host in own_hosts or host.partition(".")[2] in pod_domains for host in map(_host_of, endpoints)
-    )
 
+    def is_own(endpoint: str) -> bool:
+        host = endpoint.split("://", 1)[-1].rpartition(":")[0].strip("[]").removesuffix(".").lower()
+        pod, _, pod_domain = host.partition(".")
+        return host in own_hosts or (pod.replace("-", "").isalnum() and pod_domain in pod_domains)
 
-def _host_of(endpoint: str) -> str:
-    try:
-        return (urlsplit(endpoint if "://" in endpoint else f"//{endpoint}").hostname or "").removesuffix(".")
-    except ValueError:
-        return ""
+    return not all(map(is_own, endpoints))

@@ -1,4 +1,4 @@
-"""A quick way to run what scripts and probes run most: get, put, del, and ``etcdctl endpoint health``.
+"""A quick way to run what scripts and probes run most: get, put, del, and ``endpoint health``.
 
 Importing click, asyncio, protobuf and grpc takes nine tenths of such a command's time.  So this module has
 its own reader for the simplest command lines, and its own transport.  The requests, the output and the errors
@@ -13,12 +13,13 @@ The numbers that are passed to a `PlainMessage` are field numbers in etcd's mess
 
 from __future__ import annotations
 
+import os
 import sys
 import time
 
 from kvtools.ctl.key_requests import delete_fields, put_fields, range_fields
 from kvtools.ctl.plain_grpc import PlainGrpc, PlainMessage, StatusError, UnsentError
-from kvtools.ctl.plain_options import CONNECTION_OPTIONS, Options, connect, endpoints_of, parsed, seconds
+from kvtools.ctl.plain_options import CONNECTION_OPTIONS, Options, connect, login_of, parsed, seconds
 from kvtools.output.go_text import duration
 from kvtools.output.simple_keys import SimpleKeys
 from kvtools.output.stdout import flush, for_stderr, write_line
@@ -33,6 +34,8 @@ _FAILURES = (OSError, ValueError, LookupError, OverflowError)
 _DIAL_TIMEOUT_S, _COMMAND_TIMEOUT_S = 2.0, 5.0
 #: The patience until a write is sent.  It is short, because the full command then tries the other members.
 _QUICK_S = 0.25
+#: The same for a login, for which the member may have to compute bcrypt, and for kvctl's probe.
+_SLOWER_S = 1.0
 #: The longest wait for a write's answer.  After this time, the full command checks the member with a ping.
 _UNCHECKED_S = 10.0
 #: If a range has more keys, the member shall not read them twice.
@@ -64,32 +67,37 @@ class _Written:
 
 
 def on_keys(arguments: list[str]) -> int | None:
-    """Run get, put or del.  They take no password, because the full command would log in a second time."""
+    """Run get, put or del."""
     try:
         command = next(argument for argument in arguments if argument in _COMMANDS)
         method, fields_of, names, flags = _COMMANDS[command]
-        words, options = parsed(arguments, CONNECTION_OPTIONS, flags)
+        words, (endpoint, *_), options = parsed(arguments, CONNECTION_OPTIONS, flags)
         if words.pop(0) != command:
             return None
         params: dict[str, Any] = dict(zip(names, words, strict=True))
         if not params["key"]:
             return None
         params |= {flag.replace("-", "_"): options.get(flag) == "true" for flag in flags}
-        endpoint = endpoints_of(options)[0]
+        login = login_of(options)
         dial_timeout_s = min(seconds(options, "dial-timeout", _DIAL_TIMEOUT_S), _QUICK_S)
         timeout_s = seconds(options, "command-timeout", _COMMAND_TIMEOUT_S)
         is_read = command == "get"
         if not is_read and timeout_s > _UNCHECKED_S:
             return None
-        member = connect(
-            endpoint, options, dial_timeout_s, min(timeout_s, _QUICK_S) if is_read else timeout_s
-        )
+        member = connect(endpoint, options, dial_timeout_s)
     except (*_FAILURES, StopIteration):
         return None
     try:
+        try:
+            if login or not is_read:
+                member.wait_for_server(dial_timeout_s)
+            if login:
+                member.log_in(login, min(timeout_s, _SLOWER_S))
+        except _FAILURES:
+            return None
         if is_read:
-            return _read(member, fields_of(params), params["print_value_only"])
-        return _write(member, endpoint, method, fields_of(params), dial_timeout_s)
+            return _read(member, fields_of(params), params["print_value_only"], min(timeout_s, _QUICK_S))
+        return _write(member, endpoint, method, fields_of(params), timeout_s)
     except Exception as error:
         from kvtools.ctl.app import exit_code_after
 
@@ -98,9 +106,9 @@ def on_keys(arguments: list[str]) -> int | None:
         member.close()
 
 
-def _read(member: PlainGrpc, fields: dict[str, Any], values_only: bool) -> int | None:
+def _read(member: PlainGrpc, fields: dict[str, Any], values_only: bool, timeout_s: float) -> int | None:
     try:
-        answer = member.call("KV/Range", **fields | {"limit": _MAX_PAIRS})
+        answer = member.call("KV/Range", timeout_s, **fields | {"limit": _MAX_PAIRS})
         pairs: list[Any] = list(map(_Pair, answer.strings(2)))
     except _FAILURES:
         return None
@@ -113,14 +121,10 @@ def _read(member: PlainGrpc, fields: dict[str, Any], values_only: bool) -> int |
 
 
 def _write(
-    member: PlainGrpc, endpoint: str, method: str, fields: dict[str, Any], dial_timeout_s: float
+    member: PlainGrpc, endpoint: str, method: str, fields: dict[str, Any], timeout_s: float
 ) -> int | None:
     try:
-        member.wait_for_server(dial_timeout_s)
-    except _FAILURES:
-        return None
-    try:
-        response: Any = _Written(member.call(method, **fields))
+        response: Any = _Written(member.call(method, timeout_s, **fields))
     except UnsentError:
         return None
     except _FAILURES as failure:
@@ -148,21 +152,24 @@ def _raise_unless_refused(failure: Exception, endpoint: str) -> None:
         raise error
 
 
-def probe(arguments: list[str]) -> int | None:
-    """Run ``endpoint health``, if the endpoints are healthy or the only one doesn't answer in time."""
+def probe(arguments: list[str], *, is_etcdctl: bool = True) -> int | None:
+    """Run ``endpoint health``, if the endpoints are healthy or etcdctl's only one doesn't answer in time."""
     endpoints: list[str] = []
+    options: Options = {}
     try:
-        value_options = (*CONNECTION_OPTIONS, "user", "password", "write-out")
-        words, options = parsed(arguments, value_options, ("cluster", "insecure-skip-tls-verify"))
-        if words != ["endpoint", "health"]:
+        # Unlike grpc, OpenSSL without verification accepts an expired certificate, as etcdctl does.
+        flags = ("cluster", "insecure-skip-tls-verify") if is_etcdctl else ("cluster",)
+        words, endpoints, options = parsed(arguments, (*CONNECTION_OPTIONS, "write-out"), flags)
+        # On a terminal, kvctl prints a table and a hint.
+        if words != ["endpoint", "health"] or (not is_etcdctl and (os.isatty(1) or os.isatty(2))):
             return None
-        endpoints = options.get("endpoints", "127.0.0.1:2379").split(",")
+        limit_s = float("inf") if is_etcdctl else _SLOWER_S
         if options.get("cluster") == "true":
-            members = _call_each(endpoints[0], options, {"Cluster/MemberList": {}}).strings(2)
+            members = _ask(endpoints[0], options, limit_s, "Cluster/MemberList").strings(2)
             endpoints = [url.decode() for member in members for url in PlainMessage(member).strings(4)]
-        times = {endpoint: _check_health(endpoint, options) for endpoint in endpoints}
+        times = {endpoint: _check_health(endpoint, options, limit_s) for endpoint in endpoints}
     except TimeoutError:
-        if len(endpoints) > 1 or options.get("write-out") == "json":
+        if not is_etcdctl or len(endpoints) != 1 or options.get("write-out") == "json":
             return None
         failure = "is unhealthy: failed to commit proposal: context deadline exceeded"
         sys.stderr.write(for_stderr(f"{endpoints[0]} {failure}\nError: unhealthy cluster\n"))
@@ -179,25 +186,30 @@ def probe(arguments: list[str]) -> int | None:
     return 0
 
 
-def _check_health(endpoint: str, options: Options) -> str:
+def _check_health(endpoint: str, options: Options, limit_s: float) -> str:
     """Return how long the check took, as etcdctl prints it.  Raise if the endpoint is unhealthy."""
     started_s = time.monotonic()
-    if _call_each(endpoint, options, {"KV/Range": {"key": b"health"}, "Maintenance/Alarm": {}}).strings(2):
+    if _ask(endpoint, options, limit_s, "Maintenance/Alarm", needs_quorum=True).strings(2):
         raise ValueError("an alarm")
     return duration(time.monotonic() - started_s)
 
 
-def _call_each(endpoint: str, options: Options, calls: dict[str, dict[str, bytes]]) -> PlainMessage:
-    """Log in if there is a user, make the calls, and return the last answer."""
-    dial_timeout_s = seconds(options, "dial-timeout", _DIAL_TIMEOUT_S)
-    member = connect(
-        endpoint, options, dial_timeout_s, seconds(options, "command-timeout", _COMMAND_TIMEOUT_S)
-    )
+def _ask(
+    endpoint: str, options: Options, limit_s: float, method: str, *, needs_quorum: bool = False
+) -> PlainMessage:
+    """Log in if there is a user, and make a call with an empty request."""
+    login = login_of(options)
+    timeout_s = min(seconds(options, "command-timeout", _COMMAND_TIMEOUT_S), limit_s)
+    member = connect(endpoint, options, min(seconds(options, "dial-timeout", _DIAL_TIMEOUT_S), limit_s))
     try:
-        if user := options.get("user"):
-            name, password = (user, options["password"]) if options.get("password") else user.split(":", 1)
-            answer = member.call("Auth/Authenticate", name=name.encode(), password=password.encode())
-            member.token = answer.strings(2)[0]
-        return [member.call(method, **fields) for method, fields in calls.items()][-1]
+        if login:
+            member.log_in(login, timeout_s)
+        try:
+            if needs_quorum:
+                member.call("KV/Range", timeout_s, key=b"health")
+        except StatusError as error:
+            if error.text != "etcdserver: permission denied":  # see `endpoint.check_quorum`
+                raise
+        return member.call(method, timeout_s)
     finally:
         member.close()

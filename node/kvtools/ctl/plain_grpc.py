@@ -67,14 +67,13 @@ class PlainMessage:
 class PlainGrpc:
     """One connection.  Calls raise TimeoutError, another OSError, or a ValueError."""
 
-    def __init__(self, connection: _socket.socket, scheme: str, authority: str, timeout_s: float) -> None:
+    def __init__(self, connection: _socket.socket, scheme: str, authority: str) -> None:
         self._connection = connection
         self._scheme = scheme
         self._authority = authority
-        self._timeout_s = timeout_s
         self._stream = -1
         self._header_blocks: list[bytes] = []
-        self.token = b""
+        self._token = b""
         connection.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
         connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + _frame(_SETTINGS, 0, 0))
 
@@ -83,7 +82,14 @@ class PlainGrpc:
         if self._next_frame(time.monotonic() + timeout_s)[0] != _SETTINGS:
             raise ValueError("not HTTP/2")
 
-    def call(self, method: str, **fields: bytes | int | None) -> PlainMessage:
+    def log_in(self, fields: dict[str, bytes], timeout_s: float) -> None:
+        try:
+            self._token = self.call("Auth/Authenticate", timeout_s, **fields).strings(2)[0]
+        except StatusError as error:
+            if error.text != "etcdserver: authentication is not enabled":
+                raise
+
+    def call(self, method: str, timeout_s: float, /, **fields: bytes | int | None) -> PlainMessage:
         message = b"".join(_field(_NUMBERS[method][name], value) for name, value in fields.items() if value)
         if len(message) + 5 > _MAX_FRAME_BYTES:
             raise UnsentError
@@ -95,17 +101,18 @@ class PlainGrpc:
             b":authority": self._authority.encode(),
             b"content-type": b"application/grpc",
             b"te": b"trailers",
-            b"token": self.token,
+            b"token": self._token,
         }
         block = b"".join(b"\0" + _literal(name) + _literal(value) for name, value in headers.items() if value)
         self._connection.sendall(
             _frame(_HEADERS, _END_HEADERS, self._stream, block)
             + _frame(_DATA, _END_STREAM, self._stream, len(message).to_bytes(5) + message)
         )
-        answer = self._answer(time.monotonic() + self._timeout_s)
+        earlier_blocks = len(self._header_blocks)
+        answer = self._answer(time.monotonic() + timeout_s)
         # A gRPC message begins with a compression flag (0 here) and a 4-byte length.
         if int.from_bytes(answer[:5]) != len(answer) - 5:
-            raise self._status()
+            raise self._status(earlier_blocks)
         return PlainMessage(answer[5:])
 
     def close(self) -> None:
@@ -114,7 +121,9 @@ class PlainGrpc:
     def _answer(self, deadline_s: float) -> bytes:
         answer = b""
         while True:
-            kind, flags, body = self._next_frame(deadline_s)
+            kind, flags, stream, body = self._next_frame(deadline_s)
+            if stream not in (0, self._stream):
+                continue  # A proxy may reset a stream that has ended.
             number = int.from_bytes(body[:4])  # an error code, or the last stream that the server will serve
             if (kind == _RESET and number == _REFUSED_STREAM) or (kind == _GOAWAY and number < self._stream):
                 raise UnsentError
@@ -127,14 +136,14 @@ class PlainGrpc:
             if kind in (_DATA, _HEADERS) and flags & _END_STREAM:
                 return answer
 
-    def _status(self) -> ValueError:
+    def _status(self, earlier_blocks: int) -> ValueError:
         from urllib.parse import unquote
 
         import hpack
 
         decoder = hpack.Decoder()  # A block may refer to all earlier ones.
         try:
-            blocks = [dict(decoder.decode(block, raw=True)) for block in self._header_blocks]
+            blocks = [dict(decoder.decode(block, raw=True)) for block in self._header_blocks][earlier_blocks:]
             if (status := int(blocks[0][b":status"])) != 200 and b"grpc-status" not in blocks[0]:
                 return StatusError(
                     _CODE_OF_STATUS.get(status, 2), f"Received http2 header with status: {status}"
@@ -146,14 +155,14 @@ class PlainGrpc:
             pass
         return ValueError("the answer is not gRPC")
 
-    def _next_frame(self, deadline_s: float) -> tuple[int, int, bytes]:
+    def _next_frame(self, deadline_s: float) -> tuple[int, int, int, bytes]:
         head = self._read(9, deadline_s)
         size, kind, flags = int.from_bytes(head[:3]), head[3], head[4]
         if size > _MAX_FRAME_BYTES:
             raise ValueError("the answer is not gRPC")
         if kind == _SETTINGS and not flags & _ACK:
             self._connection.sendall(_frame(_SETTINGS, _ACK, 0))
-        return kind, flags, self._read(size, deadline_s)
+        return kind, flags, int.from_bytes(head[5:]), self._read(size, deadline_s)
 
     def _read(self, size: int, deadline_s: float) -> bytes:
         data = b""

@@ -4,15 +4,27 @@ import _socket  # `socket` wraps it, and would take a quarter of a short command
 import _thread
 import os
 
+from kvclient._base.secret import completed
+
+from kvtools.ctl.member_pod import leaves_own_cluster
 from kvtools.ctl.plain_grpc import PlainGrpc
 
 TYPE_CHECKING = False  # see `key_requests`
 if TYPE_CHECKING:
     from typing import Any
 
-__all__ = ["CONNECTION_OPTIONS", "Options", "connect", "endpoints_of", "parsed", "seconds"]
+__all__ = ["CONNECTION_OPTIONS", "Options", "connect", "login_of", "parsed", "seconds"]
 
-CONNECTION_OPTIONS = ("endpoints", "cacert", "cert", "key", "dial-timeout", "command-timeout")
+CONNECTION_OPTIONS = (
+    "endpoints",
+    "cacert",
+    "cert",
+    "key",
+    "user",
+    "password",
+    "dial-timeout",
+    "command-timeout",
+)
 _TLS_FILES = frozenset({"cacert", "cert", "key"})
 _GLOBAL_FLAGS = ("insecure-skip-tls-verify",)
 
@@ -21,8 +33,8 @@ Options = dict[str, str]
 
 def parsed(
     arguments: list[str], value_options: tuple[str, ...], flags: tuple[str, ...]
-) -> tuple[list[str], Options]:
-    """Return the positional arguments and the options, including those from the environment.
+) -> tuple[list[str], list[str], Options]:
+    """Return the positional arguments, the endpoints and the options, with variables and the Secret.
 
     Raise ValueError or IndexError for an option that is in neither ``value_options`` nor ``flags``.
     """
@@ -54,32 +66,37 @@ def parsed(
         or options.get("write-out", "simple") not in ("simple", "json")
         or "" in given.values()
         or any(name.startswith(("KVCTL_", "ETCDCTL_")) and not value for name, value in os.environ.items())
-        # A pipe can be read only once, so it must be left to the full command.
-        or not all(os.path.isfile(options[name]) for name in options.keys() & _TLS_FILES)
-        or os.environ.get("KVCLUSTER_CREDENTIALS")
-        or os.path.isdir("/etc/kvcluster/client")
     ):
         raise ValueError("not a plain command")
-    return words, options
+    endpoints = options["endpoints"].split(",") if "endpoints" in options else []
+    if not leaves_own_cluster(endpoints):
+        endpoints, options = completed(endpoints, options)
+    for endpoint in endpoints:
+        _parts(endpoint, options)
+    if not all(os.path.isfile(options[name]) for name in options.keys() & _TLS_FILES):
+        raise ValueError("a pipe can be read only once, so it is left to the full command")
+    return words, endpoints or ["127.0.0.1:2379"], options
 
 
-def endpoints_of(options: Options) -> list[str]:
-    """Raise if an endpoint is unusual, or gets no TLS although there are files for it."""
-    endpoints = options.get("endpoints", "127.0.0.1:2379").split(",")
-    if "http" in {_parts(endpoint)[0] for endpoint in endpoints} and options.keys() & _TLS_FILES:
-        raise ValueError("files for TLS are unused")
-    return endpoints
+def login_of(options: Options) -> dict[str, bytes]:
+    """Return the fields of a login, if there is a user.  Raise ValueError if it has no password."""
+    if not (user := options.get("user")):
+        return {}
+    name, password = (user, options["password"]) if "password" in options else user.split(":", 1)
+    return {"name": name.encode(), "password": password.encode()}
 
 
-def connect(endpoint: str, options: Options, dial_timeout_s: float, timeout_s: float) -> PlainGrpc:
-    scheme, authority, host, port = _parts(endpoint)
+def connect(endpoint: str, options: Options, dial_timeout_s: float) -> PlainGrpc:
+    scheme, authority, host, port = _parts(endpoint, options)
     has_tls = options.keys() & _TLS_FILES or options.get("insecure-skip-tls-verify") == "true"
     scheme = scheme or ("https" if has_tls else "http")
-    connection = _dialed(host, port, dial_timeout_s)
+    if scheme == "https":
+        from kvtools.ctl.plain_tls import TlsSocket
+    connection: Any = _dialed(TlsSocket if scheme == "https" else _socket.socket, host, port, dial_timeout_s)
     try:
         if scheme == "https":
-            connection = _secured(connection, host, options)
-        return PlainGrpc(connection, scheme, authority, timeout_s)
+            connection.secure(host, options)
+        return PlainGrpc(connection, scheme, authority)
     except BaseException:
         connection.close()
         raise
@@ -95,7 +112,7 @@ def seconds(options: Options, name: str, default_s: float) -> float:
     return found_s
 
 
-def _parts(endpoint: str) -> tuple[str, str, str, int]:
+def _parts(endpoint: str, options: Options) -> tuple[str, str, str, int]:
     scheme, _, authority = endpoint.removesuffix("/").rpartition("://")
     host, _, port = authority.rpartition(":")
     is_bracketed = host.startswith("[") and host.endswith("]")
@@ -107,16 +124,18 @@ def _parts(endpoint: str) -> tuple[str, str, str, int]:
         _socket.inet_pton(_socket.AF_INET, host)  # Unlike grpc, the system would take 127.1 too.
     if not 0 < int(port) <= 0xFFFF:
         raise ValueError("no port")
+    if scheme == "http" and options.keys() & _TLS_FILES:
+        raise ValueError("files for TLS are unused")
     return scheme, authority, host, int(port)
 
 
-def _dialed(host: str, port: int, timeout_s: float) -> _socket.socket:
+def _dialed(new_socket: type[_socket.socket], host: str, port: int, timeout_s: float) -> _socket.socket:
     """Like `socket.create_connection`."""
     failure = OSError("no address")
     for family, kind, protocol, _, address in _resolved(host, port, timeout_s):
         connection = None
         try:
-            connection = _socket.socket(family, kind, protocol)
+            connection = new_socket(family, kind, protocol)
             connection.settimeout(timeout_s)
             connection.connect(address)
             return connection
@@ -148,18 +167,3 @@ def _resolved(host: str, port: int, timeout_s: float) -> "list[Any]":
     if not done.acquire(timeout=timeout_s):
         raise TimeoutError
     return found
-
-
-def _secured(plain: _socket.socket, host: str, options: Options) -> _socket.socket:
-    import ssl
-
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.set_alpn_protocols(["h2"])
-    if options.get("insecure-skip-tls-verify") == "true":
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    else:
-        context.load_verify_locations(options["cacert"])
-    if options.keys() & {"cert", "key"}:
-        context.load_cert_chain(options["cert"], options["key"], password=b"")
-    return context.wrap_socket(plain, server_hostname=host)  # type: ignore[arg-type]

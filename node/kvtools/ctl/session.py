@@ -124,7 +124,7 @@ class Session:
         try:
             if not self.etcd_name:
                 refuse_empty_variables()
-            access = given if leaves_own_cluster(given.endpoints) else given.with_secret()
+            access = given if leaves_own_cluster(list(given.endpoints)) else given.with_secret()
             self.endpoints = tuple(access.endpoints)
             self.user = access.user
             self.password = access.password or self.password

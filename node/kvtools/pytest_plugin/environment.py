@@ -4,8 +4,9 @@ import gc
 import os
 
 import pytest
+from kvclient._base.secret import FOLDER_VARIABLE
 from kvclient._base.secret_entries import PREFIX_ENTRY, RECEIPTS_ENTRY
-from kvclient._transport.environment import FOLDER_VARIABLE, endpoints_in_use
+from kvclient._transport.environment import endpoints_in_use
 
 from kvtools.local import LocalCluster
 

@@ -1,7 +1,7 @@
 """In a member's pod, the mounted login is root's, and goes only to the member's own cluster."""
 
 import pytest
-from kvclient._transport import environment
+from kvclient._base import secret
 from kvtools.ctl.session import Session
 
 
@@ -9,7 +9,7 @@ from kvtools.ctl.session import Session
 def user_for(tmp_path, monkeypatch):
     (tmp_path / "username").write_text("root")
     (tmp_path / "password").write_text("s3cret")
-    monkeypatch.setattr(environment, "DEFAULT_FOLDER", str(tmp_path))
+    monkeypatch.setattr(secret, "DEFAULT_FOLDER", str(tmp_path))
     monkeypatch.setenv("ETCD_PEER_DOMAIN", "demo-peers.shop.svc")
 
     def user(*endpoints):
@@ -34,7 +34,14 @@ def test_its_own_cluster_gets_the_login(user_for, endpoint):
 
 
 @pytest.mark.parametrize(
-    "endpoint", ["other:2379", "demo.staging.svc:2379", "demo.shop.svc.example.com:2379", "192.0.2.1:2379"]
+    "endpoint",
+    [
+        "other:2379",
+        "demo.staging.svc:2379",
+        "demo.shop.svc.example.com:2379",
+        "192.0.2.1:2379",
+        "other:1#.demo-peers:2379",
+    ],
 )
 def test_no_other_endpoint_does(user_for, endpoint):
     assert user_for(endpoint) is user_for("demo:2379", endpoint) is None

@@ -2,6 +2,8 @@
 
 import os
 import random
+import re
+import shutil
 import socket
 import socketserver
 import subprocess
@@ -12,8 +14,11 @@ from pathlib import Path
 
 import hpack
 import pytest
+from kvclient import TlsConfig
+from kvclient._base import secret
 from kvclient.sync import Client
 from kvclient.txn import op_put
+from kvtest.certificates import TestAuthority
 from kvtest.commands import call_kvctl
 from kvtest.effort import effort
 from kvtest.processes import ClusterProcesses
@@ -30,6 +35,7 @@ UNKNOWN = b"; the request may still have been applied\n"
 def quick(single, capsysbinary, monkeypatch):
     """Returns the exit status and both outputs."""
     monkeypatch.setattr(plain, "_QUICK_S", DEADLINE_S)
+    monkeypatch.setattr(plain, "_SLOWER_S", DEADLINE_S)
     monkeypatch.setattr(plain, "_UNCHECKED_S", DEADLINE_S)
 
     def run(*arguments, endpoint=single.endpoints[0], timeouts=PATIENT):
@@ -77,7 +83,7 @@ def test_other_forms_change_nothing(quick, kv, space, monkeypatch):
         ["put", "", "refused"],
         ["del", space, key + "z"],
         ["--prefix", "del", space],
-        ["del", key, "--user=root:x"],
+        ["del", key, "--user=root"],
         ["lease", "del", key],
     ):
         assert quick(*arguments) == (None, b"", b"")
@@ -175,10 +181,10 @@ def test_short_commands_import_no_large_library(modules, avoided):
 
 
 def test_the_quick_way_avoids_the_slow_parts_of_the_standard_library():
-    code = "import sys, kvtools.ctl.plain; print(*sys.modules)"
+    code = "import sys, kvtools.ctl.plain, kvtools.ctl.plain_tls; print(*sys.modules)"
     node = Path(plain.__file__).parents[2]
     imported = subprocess.check_output([sys.executable, "-S", "-c", code], text=True, cwd=node).split()
-    assert not {"collections", "enum", "importlib", "re", "socket", "typing"} & set(imported)
+    assert not {"collections", "enum", "importlib", "re", "socket", "ssl", "typing"} & set(imported)
 
 
 @pytest.mark.parametrize("closed", [">&-", "<&- >&- 2>&-"])
@@ -289,6 +295,7 @@ def test_both_ways_do_the_same_with_generated_command_lines(
             "--cacert=",
             "--key=",
             "--user=",
+            "--user=nobody:x",
             "-w=simple",
             "--hex",
             "--",
@@ -326,6 +333,131 @@ def test_both_ways_do_the_same_with_generated_command_lines(
             assert (result, after) == ((full.code, full.stdout, full.stderr), stored()), (seed_offset, line)
             answered += 1
     assert answered > count / 4
+
+
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory):
+    """Returns the files of a KVUser's Secret, and root's client.  A user's name is its prefix."""
+    folder = tmp_path_factory.mktemp("guarded")
+    authority = TestAuthority(folder)
+    root, certified = authority.issue("root"), authority.issue("cert")
+    tls = TlsConfig(ca_file=root.ca_file, cert_file=root.cert_file, key_file=root.key_file)
+    with ClusterProcesses(folder, tls=root, flags={"bcrypt-cost": "4"}) as cluster:
+        lines = ["user add root:x", "user grant-role root root"]
+        for name in "app", "app+next", "cert", "other":
+            lines += [f"user add {name}:{name}-pw", f"role add {name}", f"user grant-role {name} {name}"]
+            lines += [f"role grant-permission {name} readwrite {name}/ --prefix"]
+        options = f"--cacert={root.ca_file}", f"--cert={root.cert_file}", f"--key={root.key_file}", *PATIENT
+        for line in *lines, "auth enable":
+            assert call_kvctl(cluster.endpoints, *options, *line.split()).code == 0
+        paths = {"ca.crt": root.ca_file, "tls.crt": certified.cert_file, "tls.key": certified.key_file}
+        files = {name: path.read_text() for name, path in paths.items()}
+        with Client(cluster.endpoints, tls=tls, timeout_s=DEADLINE_S) as client:
+            yield (
+                files | {"endpoints": cluster[0].client_url, "username": "app", "password": "app-pw\n"},
+                client,
+            )
+
+
+def mount(folder, files):
+    """Write a Secret's files as the kubelet does."""
+    old = folder / os.readlink(folder / "..data") if (folder / "..data").exists() else None
+    (new := folder / (f"{old.name}+" if old else "..v")).mkdir(parents=True)
+    for name, text in files.items():
+        (new / name).write_text(text)
+        if not (folder / name).is_symlink():
+            (folder / name).symlink_to(f"..data/{name}")
+    (folder / "..next").symlink_to(new.name)
+    (folder / "..next").replace(folder / "..data")
+    if old:
+        shutil.rmtree(old)
+
+
+@pytest.mark.usefixtures("quick")
+def test_both_ways_log_in_alike(guarded, tmp_path, seed_offset, monkeypatch, capsysbinary):
+    (files, root), rng = guarded, random.Random(seed_offset)
+    url = files["endpoints"]
+    other_name = url.replace("127.0.0.1", "localhost")
+    edits = [
+        *({name: None} for name in files),
+        {"username": "app+next", "password": "app+next-pw"},
+        {"password": "outdated"},
+        {"tls.crt": None, "tls.key": None},
+        {"ca.crt": TestAuthority(tmp_path / "foreign").ca_file.read_text()},
+    ]
+    flags = ["--user=other:other-pw", "--user=app", "--user=other", "--password=other-pw", "--user="]
+    flags += [
+        f"--endpoints={url}",
+        f"--endpoints={other_name}",
+        f"--endpoints={url.replace('https', 'http')}",
+    ]
+    variables = [("ETCDCTL_USER", "app:outdated"), ("KVCTL_USER", "other:other-pw"), ("KVCTL_PASSWORD", "")]
+    variables += [("ETCDCTL_ENDPOINTS", url), ("ETCD_PEER_DOMAIN", "demo-peers.shop.svc")]
+
+    def outcome(run):
+        root.txn(success=[op_put(key, "old")])
+        code, *printed = run()
+        return (
+            code,
+            [re.sub(rb"[0-9.]+(m|\xc2\xb5)?s\b", b"TIME", text) for text in printed],
+            root.get_prefix(key),
+        )
+
+    def quickly():
+        status = plain.probe(line, is_etcdctl=False) if "health" in line else plain.on_keys(line)
+        return status, *capsysbinary.readouterr()
+
+    def fully():
+        done = call_kvctl([], *line)
+        return done.code, done.stdout, done.stderr
+
+    commands = "get {}", "put {} new", "del {}", "endpoint health", "endpoint health --cluster -w json"
+    answered, count = 0, effort(400)
+    for number in range(count):
+        is_plain = number < len(commands)  # These are the README's.
+        key = "app/k" if is_plain else rng.choice(["app", "app", "app", "app+next", "cert", "other"]) + "/k"
+        line = [*commands[number % len(commands)].format(key).split(), *PATIENT]
+        line += rng.sample(flags, 0 if is_plain else rng.choice([0, 0, 1, 2]))
+        edit = {} if is_plain else rng.choice(edits + [{}] * 8)
+        if edit == {"endpoints": None}:
+            line.append(f"--endpoints={url}")
+        mount(tmp_path / str(number), {name: text for name, text in (files | edit).items() if text})
+        with monkeypatch.context() as patch:
+            patch.setattr(secret, "DEFAULT_FOLDER", str(tmp_path / str(number)))
+            for name, value in rng.sample(variables, 0 if is_plain else rng.choice([0, 0, 1, 2])):
+                patch.setenv(name, value)
+            code, printed, records = outcome(quickly)
+            values = [record.value for record in records]
+            if code is None:
+                assert (is_plain, printed, values) == (False, [b"", b""], [b"old"]), (seed_offset, line)
+                continue
+            *full, records = outcome(fully)
+            assert [code, printed, values] == [*full, [each.value for each in records]], (seed_offset, line)
+            answered += 1
+    assert answered > count / 8
+
+
+def test_roots_login_in_a_members_pod_stays_in_its_cluster(tmp_path, monkeypatch):
+    mount(tmp_path, {"username": "root", "password": "x"})
+    monkeypatch.setattr(secret, "DEFAULT_FOLDER", str(tmp_path))
+    monkeypatch.setenv("ETCD_PEER_DOMAIN", "demo-peers.shop.svc")
+    for endpoints, user in {"demo-0.demo-peers:2379": "root", "demo:2379,other:2379": None}.items():
+        options = plain_options.parsed([f"--endpoints={endpoints}"], plain_options.CONNECTION_OPTIONS, ())[2]
+        assert options.get("user") == user
+
+
+def test_user_and_password_come_from_one_version_of_the_secret(tmp_path, monkeypatch):
+    mount(tmp_path, {"username": "app", "password": "old"})
+    monkeypatch.setenv("KVCLUSTER_CREDENTIALS", str(tmp_path))
+    text_of = secret._text
+
+    def read_and_rotate(path):
+        if (text := text_of(path)) == "app":
+            mount(tmp_path, {"username": "app+next", "password": "new"})
+        return text
+
+    monkeypatch.setattr(secret, "_text", read_and_rotate)
+    assert secret.completed([], {})[1] == {"user": "app+next", "password": "new"}
 
 
 @pytest.mark.parametrize("line", [["del", "", "--prefix"], ["get", "a", "--endpoints=127.1:1"]])
