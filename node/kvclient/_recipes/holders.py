@@ -70,7 +70,7 @@ class Holder:
         finally:
             if is_free and session._task is not None and not self.has_ended():
                 # Another thread may end this holder again, when the lease already serves the next lock.
-                self.session = Session(session.client)
+                self.session, self.was_lost = Session(session.client), False
                 spares.keep(session)
             else:
                 self.was_lost = not await session.close() or self.has_ended()
