@@ -213,10 +213,9 @@ class Tracker:
             while base_revision and pending:
                 self._apply(pending.pop(0), base_revision)
 
-        async def follow() -> None:
-            async for batch in watcher:
-                pending.append(batch)
-                apply_pending()
+        def take(batch: WatchBatch) -> None:
+            pending.append(batch)
+            apply_pending()
 
         async def read_and_check() -> None:
             nonlocal base_revision
@@ -230,7 +229,7 @@ class Tracker:
                 await self._check_freshness(watcher)
 
         async with watcher:
-            await first_of(follow(), read_and_check())
+            await first_of(watcher.follow(take), read_and_check())
 
     async def _read(self, revision: int = 0) -> State:
         limit = _FIRST_PAGE_KEYS

@@ -71,7 +71,11 @@ class View:
         while True:
             left_s = None if timeout_s is None else begun_s + timeout_s - monotonic()
             # The condition runs in this thread, where it can't hold up the client.
-            state = self._runner.run(self._tracker().wait(partial(is_not, state), left_s))
+            tracker = self._tracker()
+            if state is None and not tracker.is_closed:
+                state = tracker.state
+            else:
+                state = self._runner.run(tracker.wait(partial(is_not, state), left_s))
             if state is None:
                 raise ClientClosedError
             if condition(state):
