@@ -10,7 +10,6 @@ from kvnode.api.policy import Access, Policy, Rpc, Token
 from kvnode.api.port import Call, RpcError
 from kvnode.api.services.concurrency.queueing import Queueing
 from kvnode.pb.lock_pb2 import LockRequest, LockResponse, UnlockRequest, UnlockResponse
-from kvnode.pb.rpc_pb2 import DeleteRangeRequest, RequestOp, TxnRequest
 from kvnode.status import StatusCode
 
 __all__ = ["LockService"]
@@ -40,6 +39,4 @@ class LockService:
 
     async def unlock(self, request: UnlockRequest, call: Call) -> UnlockResponse:
         """Unlock: delete a key that ``lock`` returned."""
-        delete = RequestOp(request_delete_range=DeleteRangeRequest(key=request.key))
-        txn_response = await self._queueing.txn(TxnRequest(success=[delete]), call)
-        return UnlockResponse(header=txn_response.header)
+        return UnlockResponse(header=(await self._queueing.delete(request.key, call)).header)

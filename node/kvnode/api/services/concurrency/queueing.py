@@ -31,7 +31,7 @@ from kvnode.api.services.concurrency.contenders import Contenders
 from kvnode.api.services.concurrency.withdrawals import Withdrawal, Withdrawals, is_written_at
 from kvnode.api.services.lease import LeaseService
 from kvnode.api.wrapped_call import AwaitedCall
-from kvnode.apply.checks import check_range, check_txn
+from kvnode.apply.checks import check_delete_range, check_range, check_txn
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.intent import intent_of
 from kvnode.apply.txn import check_comparisons
@@ -39,6 +39,7 @@ from kvnode.base.scheduler import this_scheduler
 from kvnode.pb.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
+    DeleteRangeResponse,
     LeaseGrantRequest,
     PutRequest,
     RangeRequest,
@@ -243,6 +244,11 @@ class Queueing:
             TxnRequest(compare=[is_created_at(key, create_revision)], success=[delete]), call
         )
 
+    async def delete(self, key: bytes, call: Call) -> DeleteRangeResponse:
+        """Delete a key without a transaction, which costs each member more."""
+        proposal = self._propose(DeleteRangeRequest(key=key), call, None)
+        return cast(DeleteRangeResponse, await _with_unknown_code(proposal))
+
     async def txn(
         self, request: TxnRequest, call: Call, on_late: Callable[[TxnResponse], None] | None = None
     ) -> TxnResponse:
@@ -264,14 +270,19 @@ class Queueing:
         )
 
     async def _propose(
-        self, request: TxnRequest, call: Call, on_late: Callable[[Any], None] | None
+        self, request: TxnRequest | DeleteRangeRequest, call: Call, on_late: Callable[[Any], None] | None
     ) -> object:
-        check_txn(request, self._member.config.max_txn_ops)
-        check_comparisons(self._member.applier.store, request)
+        if isinstance(request, TxnRequest):
+            kind = CommandKind.TXN
+            check_txn(request, self._member.config.max_txn_ops)
+            check_comparisons(self._member.applier.store, request)
+        else:
+            kind = CommandKind.DELETE_RANGE
+            check_delete_range(request)
         payload = request.SerializeToString()
         if len(payload) > self._member.config.max_request_bytes:
             raise RequestTooLargeError
-        intent = intent_of(CommandKind.TXN, payload, request)
+        intent = intent_of(kind, payload, request)
         return await AwaitedWrite(self._gate, call, intent, self._gate.caller(call)).response(on_late)
 
     async def _grant(self, call: Call) -> int:
