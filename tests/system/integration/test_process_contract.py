@@ -109,7 +109,7 @@ def test_slow_modules_are_imported_only_when_they_are_needed() -> None:
     """Each of these takes 2 to 200 ms, so it is imported only where it is used."""
     late = (
         *("bcrypt", "cryptography", "jwt", "prometheus_client", "yaml", "click", "rich", "kvclient"),
-        *("h11", "kvnode.rpc.gateway.server", "html", "difflib"),
+        *("httptools", "kvnode.rpc.gateway.server", "html", "difflib"),
     )
     code = (
         "import sys, kvnode.cli.command, kvnode.cli.node, kvnode.server.member, kvnode.transport.peers\n"
