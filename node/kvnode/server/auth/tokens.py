@@ -5,6 +5,7 @@ memory.  It expires when it is not used for a while; see also ``server.cluster.t
 token (``server.auth.jwt``) can be checked without being stored.
 """
 
+import heapq
 import secrets
 from bisect import bisect_right
 from collections import OrderedDict
@@ -24,6 +25,8 @@ _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _PREFIX_LETTERS: Final = 16
 #: The memory of a simple token, with a user name of typical length.
 _TOKEN_BYTES: Final = 700
+#: An eviction looks at all tokens, so it makes room for one in this many at once.
+_EVICTED_PART: Final = 64
 
 
 class Tokens(Protocol):
@@ -88,7 +91,8 @@ class SimpleTokens:
     All have the same TTL, counted from their last use.  So in LRU order the expired tokens are at the front,
     and no timer is needed.  A copy from a peer may stay in memory for up to a TTL after it has expired.
 
-    Above ``max_bytes``, the token that has been idle longest expires early, and its client logs in again.
+    Above ``max_bytes``, the user with the most tokens loses those that have been idle longest, and their
+    clients log in again.
     """
 
     def __init__(self, ttl_s: float, now_s: Callable[[], float], max_bytes: int) -> None:
@@ -99,6 +103,8 @@ class SimpleTokens:
         self.caught_up_s = -inf
         #: How often tokens were dropped that may be valid, and that no copy has brought back yet.
         self.gaps = 0
+        #: Returns the tokens of the open streams, which are in use although they bring no calls.
+        self.in_streams: Callable[[], Iterable[str]] = tuple
         #: Token to user, password ID and expiry, least recently used first.
         self._tokens: OrderedDict[str, tuple[str, str, float]] = OrderedDict()
         #: How many tokens each user has.
@@ -138,9 +144,15 @@ class SimpleTokens:
         self._tokens.move_to_end(token)
         return user
 
+    def use_those_of_streams(self) -> None:
+        for token in set(self.in_streams()):
+            self.use(token)
+
     def keep(self, token: str, user: str, password_id: str, expires_s: float) -> None:
         """Make a token valid at least until ``expires_s``."""
         self._drop_expired()
+        if len(self._tokens) > self._max_tokens:
+            self._evict()
         found = self._tokens.get(token)
         if found is None:
             self._counts[user] = self._counts.get(user, 0) + 1
@@ -213,8 +225,21 @@ class SimpleTokens:
         now_s = self._now_s()
         while self._tokens:
             token, (_, _, expires_s) = next(iter(self._tokens.items()))
-            if expires_s > now_s and len(self._tokens) <= self._max_tokens:
+            if expires_s > now_s:
                 return
+            self._drop(token)
+
+    def _evict(self) -> None:
+        """Drop the tokens whose users have the most newer ones.  Among equals, the idlest goes first."""
+        self.use_those_of_streams()
+        tokens, newer = self._tokens, self._counts.copy()
+        ranks: dict[str, int] = {}
+        # By expiry, because a copy from a peer puts idle tokens at the end of the LRU order.
+        for token in sorted(tokens, key=lambda each: tokens[each][2]):
+            user = tokens[token][0]
+            ranks[token] = newer[user] = newer[user] - 1
+        excess = len(tokens) - self._max_tokens + self._max_tokens // _EVICTED_PART
+        for token in heapq.nlargest(excess, ranks, key=lambda each: ranks[each]):
             self._drop(token)
 
 

@@ -31,6 +31,8 @@ __all__ = ["TokenSharing"]
 
 _CALL: Final = "tokens"
 _ROUNDS_PER_TTL: Final = 5
+#: Also with a long TTL, the members must know which tokens are in use, or they would evict those.
+_LONGEST_ROUND_S: Final = 60.0
 #: Pause after a read that failed.
 _RETRY_S: Final = 0.1
 #: Tokens in one answer, which then has about 200 kB.
@@ -53,6 +55,9 @@ class TokenSharing:
         self._state = state
         self._transport = transport
         self._tokens = state.tokens if isinstance(state.tokens, SimpleTokens) else None
+        self._round_s = min(config.auth_token_ttl_s / _ROUNDS_PER_TTL, _LONGEST_ROUND_S)
+        if self._tokens is not None:
+            self._tokens.in_streams = state.stream_tokens.values
         #: The calls that wait for a fetch.  The event is set while there are any.
         self._waiting: list[Callable[[KvError | None], None]] = []
         self._is_awaited = asyncio.Event()
@@ -60,9 +65,8 @@ class TokenSharing:
 
     async def keep_sharing(self) -> None:
         while self._tokens is not None:
-            await asyncio.sleep(self._tokens.ttl_s / _ROUNDS_PER_TTL)
-            for token in set(self._state.stream_tokens.values()):
-                self._tokens.use(token)
+            await asyncio.sleep(self._round_s)
+            self._tokens.use_those_of_streams()
             await self.copy()
 
     async def keep_up(self) -> None:
@@ -72,7 +76,7 @@ class TokenSharing:
             self._is_awaited.clear()
             try:
                 await self._catch_up(tokens)
-                pause_s = tokens.ttl_s / _ROUNDS_PER_TTL
+                pause_s = self._round_s
             except KvError:
                 pause_s = _RETRY_S
             finally:

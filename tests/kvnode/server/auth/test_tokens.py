@@ -122,3 +122,50 @@ def test_long_lived_tokens_take_bounded_memory_and_those_in_use_stay(clock):
         assert tokens.caller("abc.0", 1) is not None
     assert len(tokens) <= 101
     assert (tokens.caller("abc.1", 1), tokens.caller("abc.999", 1)) == (None, Caller("alice", 1))
+
+
+def log_in(tokens, clock, user, count):
+    names = [f"{user}{clock.now_s}.{number}" for number in range(count)]
+    for name in names:
+        clock.now_s += 0.001
+        tokens.apply([TokenAssigned(user, name, "id")])
+    return names
+
+
+def known(tokens, names):
+    listed = {row[0] for row in tokens.page("", 10_000)}
+    return [name for name in names if name in listed]
+
+
+@pytest.mark.parametrize("limit", [100, 640])
+def test_the_limit_falls_on_the_user_with_the_most_tokens(clock, limit):
+    tokens = SimpleTokens(TTL_S, lambda: clock.now_s, limit * 700)
+    idle = log_in(tokens, clock, "app", limit // 3)
+    flood = log_in(tokens, clock, "script", 2 * limit)
+    assert known(tokens, idle) == idle
+    assert 0.98 * limit <= len(tokens) <= limit + 1
+    assert known(tokens, flood) == flood[len(idle) - len(tokens) :]
+
+
+def test_among_users_with_equally_many_tokens_the_idlest_token_expires(clock):
+    tokens = SimpleTokens(TTL_S, lambda: clock.now_s, 7000)
+    names = [log_in(tokens, clock, f"user{number}", 1)[0] for number in range(11)]
+    tokens.use(names[0])
+    log_in(tokens, clock, "late", 1)
+    assert known(tokens, names) == [names[0], *names[2:]]
+
+
+def test_the_token_of_an_open_stream_outlasts_the_logins_of_its_own_user(clock):
+    tokens = SimpleTokens(TTL_S, lambda: clock.now_s, 7000)
+    watching, idle = log_in(tokens, clock, "app", 2)
+    tokens.in_streams = lambda: [watching]
+    log_in(tokens, clock, "app", 50)
+    assert known(tokens, [watching, idle]) == [watching]
+
+
+def test_idle_tokens_from_a_peer_push_out_no_newer_ones(clock):
+    tokens = SimpleTokens(TTL_S, lambda: clock.now_s, 7000)
+    recent = log_in(tokens, clock, "app", 10)
+    for number in range(50):
+        tokens.keep(f"copied.{number}", "app", "id", clock.now_s + 10)
+    assert known(tokens, recent) == recent
