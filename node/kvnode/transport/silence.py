@@ -1,5 +1,7 @@
 """Tells a silent machine from a paused process: the kernel of the latter still acknowledges TCP segments.
 
+A machine that can send but not receive keeps retransmitting, so duplicates of its data are no sign of life.
+
 Only the kernel's counters are compared, so a pause of this process proves nothing either.  In every unclear
 case the answer is "not silent", and the election timeout decides.  A proxy that acknowledges for the peer is
 such a case.  ``make bench NAME=steady-leader`` checks the constants against pauses, limits and losses.
@@ -16,6 +18,8 @@ __all__ = ["acknowledges_nothing", "received_segments"]
 
 #: From ``tcp_info`` of Linux 4.6 and later: unacked, sacked, rtt, rttvar, segs_in, data_segs_out.
 _INFO: Final = struct.Struct("=24xII36xII64xI12xI")
+#: From that of Linux 5.4 and later: bytes_received, data_segs_in, delivered, rcv_ooopack.
+_NEWER_INFO: Final = struct.Struct("=128xQ16xI36xI28xI")
 #: This many segments must really leave, including retransmissions.  Bytes that wait for a closed window or
 #: for a retransmission timeout don't count, so a lossy network delays the answer instead of falsifying it.
 _SEGMENTS: Final = 6
@@ -35,6 +39,7 @@ _UNCLEAR: Final = (OSError, ValueError, struct.error)
 class _Counts(NamedTuple):
     """The segments of all connections to one peer, and their longest plausible round trip."""
 
+    #: Changes with each segment that arrives, unless it only repeats data.
     received: int
     sent: int
     unanswered: int
@@ -42,7 +47,7 @@ class _Counts(NamedTuple):
 
 
 async def acknowledges_nothing(sockets: Sequence[socket.socket | None], ping: Callable[[], None]) -> bool:
-    """Return whether no segment arrives on any of the sockets, although ``ping`` keeps writing to them."""
+    """Return whether nothing new arrives on any of the sockets, although ``ping`` keeps writing to them."""
     try:
         before = _read(sockets)
         for pings in range(1, _MAX_PINGS + 1):
@@ -60,7 +65,7 @@ async def acknowledges_nothing(sockets: Sequence[socket.socket | None], ping: Ca
 
 
 def received_segments(sockets: Sequence[socket.socket | None]) -> int:
-    """Return how many segments have arrived on the sockets, even out of order; 0 if that is unknown."""
+    """Return a count that changes when anything new arrives, even out of order; 0 if that is unknown."""
     try:
         return _read(sockets).received
     except _UNCLEAR:
@@ -72,10 +77,12 @@ def _read(sockets: Sequence[socket.socket | None]) -> _Counts:
     for sock in sockets:
         if sock is None or sys.platform != "linux":
             raise ConnectionError("no TCP counters")
-        unacked, sacked, rtt_us, rttvar_us, segments_in, segments_out = _INFO.unpack(
-            sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _INFO.size)
-        )
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _NEWER_INFO.size)
+        unacked, sacked, rtt_us, rttvar_us, segments_in, segments_out = _INFO.unpack_from(info)
         received += segments_in
+        if len(info) == _NEWER_INFO.size:
+            new_bytes, data_segments, acknowledged, out_of_order = _NEWER_INFO.unpack(info)
+            received += new_bytes + acknowledged + out_of_order - data_segments
         sent += segments_out
         unanswered += min(unacked - sacked, _EARLIER_SEGMENTS)
         round_trip_us = max(round_trip_us, rtt_us + 2 * rttvar_us)

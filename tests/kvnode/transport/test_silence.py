@@ -9,7 +9,7 @@ import sys
 import pytest
 from kvnode.transport import silence
 from kvnode.transport.frames import FrameType, frame
-from kvnode.transport.silence import acknowledges_nothing
+from kvnode.transport.silence import acknowledges_nothing, received_segments
 from kvtest.waiting import until
 
 from .test_peers import Side, listen
@@ -87,3 +87,24 @@ async def test_a_part_of_a_message_counts_on_a_connection_that_the_peer_has_dial
     assert one.received_packets(3) == 0
     await one.close()
     await two.close()
+
+
+@linux_only
+async def test_the_retransmissions_of_a_deaf_peer_are_no_sign_of_life():
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as deaf,
+    ):
+        own, _ = server.accept()
+        with own:
+
+            def segments() -> int:
+                return struct.unpack("140xI", own.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 144))[0]
+
+            before = received_segments([own])
+            drop_packets(deaf)
+            deaf.send(b"heartbeat")
+            assert own.recv(100) == b"heartbeat"
+            heard, arrived = received_segments([own]), segments()
+            await until(lambda: segments() > arrived)
+            assert before < heard == received_segments([own])
