@@ -362,6 +362,11 @@ class RawNode:
         return self._state.leader_id == NO_MEMBER and not self._state.grace_ticks
 
     @property
+    def is_writing(self) -> bool:
+        """Whether a Persist is being written."""
+        return self._writing
+
+    @property
     def commit_index(self) -> Index:
         return self._state.log.commit_index
 

@@ -89,6 +89,8 @@ class Consensus:
         self._requests = Requests(replica, proposals, self._reads)
         self._group = GroupCommit()
         self.log_thread = StorageThread(self._loop, "kvnode-log")
+        #: How many writes to the log have ended.
+        self.finished_writes = 0
         self.failure = Failure(self.stop)
         self.applying = Applying(
             config, replica, self._requests, state, self.log_thread, self.failure, self.wake, stats
@@ -523,6 +525,7 @@ class Consensus:
             self.failure.guard(partial(self._finish_write, persist, save, cast(Applier, result)))
 
     def _finish_write(self, persist: Persist, save: PreparedSave, applier: Applier | None) -> None:
+        self.finished_writes += 1
         messages = self.replica.written(persist, save)
         if persist.snapshot is not None:
             # Before the core hands out the entries after the snapshot.

@@ -1,4 +1,4 @@
-"""What a member does when its disk stalls, when its data are deleted, and when its disk or its quota is full.
+"""What a member does when its disk stalls or is slow, its data are deleted, or its disk or its quota is full.
 
 A reader (a non-voting member that serves clients) raises no NOSPACE alarm, because that would stop the writes
 of the whole cluster.  Over its quota, it refuses the writes of its own clients.  If its disk fills up, it
@@ -23,6 +23,7 @@ from kvnode.server.core.state import State
 from kvnode.server.jobs import Jobs
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.disk_stalls import StallDetector
+from kvnode.server.upkeep.slow_leader import LATE_WRITES, SlowLeaderDetector
 from kvnode.status import KvError
 from kvnode.storage.directory.layout import DataPaths
 from kvnode.storage.directory.reserve import default_reserve_bytes
@@ -70,6 +71,10 @@ class Disk:
         self._loop = asyncio.get_running_loop()
         self._threads = (consensus.log_thread, state.thread)
         self._stalls = StallDetector(config.disk_stall_timeout_s, 2 * config.heartbeat_interval_ms / 1000.0)
+        # The late writes together may take as long as one that stalls.
+        self._slowness = SlowLeaderDetector(
+            1000 * config.disk_stall_timeout_s / LATE_WRITES / config.heartbeat_interval_ms
+        )
         self._paths = paths
         self._check_data = check_data
         self._volumes = {paths.home, config.wal_dir or paths.home}
@@ -93,7 +98,30 @@ class Disk:
         return self._stalls.waited_s if self._stalls.is_stalled else 0.0
 
     def tick(self, elapsed_s: float) -> None:
-        """Check for a stall; called every heartbeat interval or later."""
+        """Check for a stall and for slowness; called every heartbeat interval or later."""
+        self._check_stall(elapsed_s)
+        self._check_slowness()
+        self._consensus.node.report_fitness(is_fit=not (self._stalls.is_stalled or self._slowness.is_slow))
+
+    def _check_slowness(self) -> None:
+        slowness, node = self._slowness, self._consensus.node
+        was_slow = slowness.is_slow
+        slowness.tick(
+            is_leader=node.is_leader,
+            finished_writes=self._consensus.finished_writes,
+            is_writing=node.is_writing,
+            last_index=node.last_index,
+            commit_index=node.commit_index,
+        )
+        if slowness.is_slow and not was_slow:
+            log.warning(
+                "the disk is slow: %d writes in a row took at least %.1f s longer than on the followers;"
+                " this member hands over leadership",
+                LATE_WRITES,
+                self._config.disk_stall_timeout_s / LATE_WRITES,
+            )
+
+    def _check_stall(self, elapsed_s: float) -> None:
         stalls, node = self._stalls, self._consensus.node
         waited_s = stalls.waited_s
         if not stalls.update([thread.current_write for thread in self._threads], elapsed_s):
@@ -113,8 +141,6 @@ class Disk:
         self._consensus.is_stalled = stalls.is_stalled and (
             len(node.conf_state.voters) > 1 or self._state.is_reader
         )
-        node.report_fitness(is_fit=not stalls.is_stalled)
-        self._consensus.wake()
 
     # Free space.
 
