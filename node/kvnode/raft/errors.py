@@ -7,6 +7,7 @@ RaftError                    the caller can handle it
   CompactedError             the entry was deleted by a compaction
   UnavailableError           the entry is not in the log yet
   ImpossibleMessageError     no correct member sends this message: drop it
+    LostCommitError          the leader lacks entries that this member has committed: don't follow it
 RaftInvariantError           one of raft's guarantees is violated: stop this member
 """
 
@@ -18,6 +19,7 @@ __all__ = [
     "ConfChangeFormatError",
     "DropReason",
     "ImpossibleMessageError",
+    "LostCommitError",
     "ProposalDroppedError",
     "RaftError",
     "RaftInvariantError",
@@ -88,6 +90,13 @@ class ImpossibleMessageError(RaftError):
 
     It must not stop the members that work correctly.
     """
+
+
+class LostCommitError(ImpossibleMessageError):
+    """The leader lacks a committed entry, so members that elected it must have lost their data."""
+
+    def __init__(self, index: int, *, leader_id: int) -> None:
+        super().__init__(f"entry {index} is committed on this member, but the leader {leader_id:x} lacks it")
 
 
 class RaftInvariantError(Exception):

@@ -1,7 +1,7 @@
 """The follower's rules: it handles the leader's entries, heartbeats and snapshots, and forwards requests."""
 
 from kvnode.raft import election, sync_notices
-from kvnode.raft.errors import ImpossibleMessageError
+from kvnode.raft.errors import ImpossibleMessageError, LostCommitError
 from kvnode.raft.events import SnapshotIgnored, SnapshotRestored, TruncatedLog
 from kvnode.raft.messages import (
     AppendEntries,
@@ -78,6 +78,7 @@ def handle_append(state: RaftState, message: AppendEntries) -> None:
     if prev_index < log.commit_index:
         # Up to the commit index both logs are equal (leader completeness, 5.4.3).  Skip these entries,
         # because prev_index may be compacted here.
+        _check_committed(state, message)
         entries = entries[log.commit_index - prev_index :]
         prev_index = log.commit_index
         if not entries:
@@ -86,6 +87,8 @@ def handle_append(state: RaftState, message: AppendEntries) -> None:
                 _accept(state, message, prev_index)
             return
     elif not log.matches(prev_index, message.prev_term):
+        if prev_index == log.commit_index:
+            _check_committed(state, message)
         _reject(state, message)
         return
     if entries:
@@ -96,6 +99,19 @@ def handle_append(state: RaftState, message: AppendEntries) -> None:
     log.commit_to(min(message.leader_commit, last_new))
     if not message.is_notice:
         _accept(state, message, last_new)
+
+
+def _check_committed(state: RaftState, message: AppendEntries) -> None:
+    """Compare the last entry of an append that is committed here.  If it matches, so do all earlier ones."""
+    log = state.log
+    count = min(len(message.entries), log.commit_index - message.prev_index)
+    index = message.prev_index + count
+    term = message.entries[count - 1].term if count else message.prev_term
+    oldest_index = log.first_index - 1
+    # The term of a compacted entry is unknown, but terms never decrease along a log.
+    differs = term != log.term(index) if index >= oldest_index else term > log.term(oldest_index)
+    if differs:
+        raise LostCommitError(index, leader_id=message.from_id)
 
 
 def _accept(state: RaftState, message: AppendEntries, index: Index) -> None:

@@ -1,12 +1,13 @@
 """ReadIndex on leader and followers (Raft thesis 6.4).  ``read_rounds`` keeps the pending reads."""
 
+from kvnode.raft.errors import LostCommitError
 from kvnode.raft.messages import ReadIndexRequest, ReadIndexResponse
 from kvnode.raft.read_rounds import ReadRequest
 from kvnode.raft.ready import ReadState, Role
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import NO_MEMBER, MemberId
 
-__all__ = ["confirm", "release", "request", "serve", "start", "start_waiting"]
+__all__ = ["confirm", "handle_response", "release", "request", "serve", "start", "start_waiting"]
 
 
 def request(state: RaftState, context: bytes) -> None:
@@ -14,7 +15,21 @@ def request(state: RaftState, context: bytes) -> None:
     if state.role is Role.LEADER:
         start(state, ReadRequest(state.member_id, context))
     elif state.leader_id != NO_MEMBER:
+        state.last_read_context, state.last_read_commit = context, state.log.commit_index
         state.messages.append(ReadIndexRequest(state.member_id, state.leader_id, state.term, context))
+
+
+def handle_response(state: RaftState, message: ReadIndexResponse) -> None:
+    """Take the answer to ``request``, which must cover all that was committed before the request.
+
+    That also exposes a cluster that has begun anew without this member, and has reached the same term.
+    """
+    if message.index < state.last_read_commit and message.context == state.last_read_context:
+        raise LostCommitError(state.last_read_commit, leader_id=message.from_id)
+    # The index was confirmed after the read was requested, so it is valid even if the leader has changed.
+    # But a former leader's index may never be committed (``sync_notices``).  The read is then retried.
+    if message.term >= state.term or message.index <= state.log.commit_index:
+        state.read_states.append(ReadState(message.index, message.context))
 
 
 def serve(state: RaftState, message: ReadIndexRequest) -> None:

@@ -59,6 +59,8 @@ class RaftState:
         "is_batch_due",
         "is_fit",
         "is_leaving",
+        "last_read_commit",
+        "last_read_context",
         "lead_transferee",
         "leader_id",
         "log",
@@ -103,6 +105,10 @@ class RaftState:
 
         self.notified_index: Index = 0
         """The highest index of the sync notices that this member has sent or received in this term."""
+
+        self.last_read_context = b""
+        self.last_read_commit: Index = 0
+        """The commit index when this member last asked its leader for a read index."""
 
         self.messages: list[Message] = []
         self.messages_after_persist: list[Message] = []

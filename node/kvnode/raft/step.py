@@ -1,6 +1,6 @@
 """Handles a message: first the rules on terms (Raft paper 5.1), then the rules of the member's role."""
 
-from kvnode.raft import candidate, election, follower, leader
+from kvnode.raft import candidate, election, follower, leader, read_index
 from kvnode.raft.errors import ImpossibleMessageError
 from kvnode.raft.messages import (
     AppendEntries,
@@ -16,7 +16,7 @@ from kvnode.raft.messages import (
     RequestVoteResponse,
     TransferLeader,
 )
-from kvnode.raft.ready import ReadState, Role
+from kvnode.raft.ready import Role
 from kvnode.raft.state import RaftState
 from kvnode.raft.types import NO_MEMBER
 
@@ -45,10 +45,7 @@ def step(state: RaftState, message: Message) -> None:
         if not _is_disruptive(state, message):
             election.answer_vote_request(state, message)
     elif isinstance(message, ReadIndexResponse):
-        # The index was confirmed after the read was requested, so it is valid even if the leader has changed.
-        # But a former leader's index may never be committed (``sync_notices``).  The read is then retried.
-        if message.term >= state.term or message.index <= state.log.commit_index:
-            state.read_states.append(ReadState(message.index, message.context))
+        read_index.handle_response(state, message)
     elif state.role is Role.LEADER:
         leader.step(state, message)
     elif state.role is Role.FOLLOWER:

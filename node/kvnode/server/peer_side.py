@@ -1,22 +1,22 @@
 """Handles messages and requests from other members."""
 
 import asyncio
-import json
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final
 
 from kvnode.raft.messages import InstallSnapshot, Message, Propose
 from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.raft.types import MemberId
+from kvnode.server.cluster.description import describe_cluster
+from kvnode.server.cluster.newcomer import Newcomer
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
-from kvnode.server.core.replica import Replica
 from kvnode.server.core.state import State
 from kvnode.server.stats import MemberStats
 from kvnode.server.upkeep.snapshots import Snapshots
 from kvnode.storage.directory.identity import Identity
 
-__all__ = ["PeerSide", "describe_cluster"]
+__all__ = ["PeerSide"]
 
 #: Forwarded proposals are held back during a long apply, which is polled every HOLD_S.  They are released
 #: anyway after MAX_POLLS polls, or once MAX_DELAYED are waiting.
@@ -36,6 +36,7 @@ class PeerSide:
     state: State
     calls: Calls
     snapshots: Snapshots
+    newcomer: Newcomer
 
     def __init__(self, identity: Identity, stats: MemberStats, on_removed: Callable[[], None]) -> None:
         self.cluster_id = identity.cluster_id
@@ -66,6 +67,8 @@ class PeerSide:
             self._delayed_proposals.append(message)
             if len(self._delayed_proposals) == 1:
                 self._release_proposals(self.state.applier.applied_index, MAX_POLLS)
+        elif self.consensus.node.last_index <= GENESIS_INDEX:
+            self.newcomer.step(message)
         else:
             self.consensus.step(message)
 
@@ -94,30 +97,8 @@ class PeerSide:
         return self.calls.answer(method, payload)
 
     async def receive_snapshot(self, message: InstallSnapshot, chunks: AsyncIterator[bytes]) -> None:
+        if not self.newcomer.admits(message):
+            raise ConnectionError(
+                "this member has no log entries, and has not asked the sender about that yet"
+            )
         await self.snapshots.receive(message, chunks)
-
-
-def describe_cluster(cluster_id: int, replica: Replica) -> bytes:
-    """Return the membership as JSON, and which of its members have ever run.
-
-    A member has run if it has published its client URLs.  If it crashed before that, a leader may still know
-    that it has log entries.
-    """
-    membership = replica.applier.membership
-    node = replica.node
-    started = {record.id for record in membership.members.values() if record.client_urls}
-    started.add(node.member_id)
-    for peer, progress in node.status().progress.items():
-        if progress.match_index > GENESIS_INDEX:
-            started.add(peer)
-    return json.dumps(
-        {
-            "cluster_id": membership.cluster_id or cluster_id,
-            "applied": replica.applied_index,
-            "version": str(replica.applier.cluster_version.version),
-            "leader": node.leader_id,
-            "members": [record._asdict() for record in membership.sorted()],
-            "removed": sorted(membership.removed),
-            "started": sorted(started),
-        }
-    ).encode()

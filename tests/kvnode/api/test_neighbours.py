@@ -286,7 +286,9 @@ async def test_a_renewal_waits_only_for_committed_entries_about_its_lease(
 async def test_forwarded_writes_wait_for_a_long_batch_and_keep_their_order() -> None:
     stepped, applying = [], SimpleNamespace(is_busy=True)
     side = peer_side.PeerSide(SimpleNamespace(cluster_id=1, member_id=1), None, None)
-    side.consensus = SimpleNamespace(applying=applying, step=stepped.append)
+    side.consensus = SimpleNamespace(
+        applying=applying, step=stepped.append, node=SimpleNamespace(last_index=5)
+    )
     side.state = SimpleNamespace(applier=SimpleNamespace(applied_index=5))
     first, second = (Propose(2, 1, 1, (data,)) for data in (b"a", b"b"))
     side.step(first)

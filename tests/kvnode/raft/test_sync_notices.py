@@ -120,7 +120,12 @@ def a_former_leader_names_an_index_that_may_be_lost():
         (reads_would_wait_for_an_earlier_append, "sync_notices:send", "_is_quick(progress)", "True"),
         (the_follower_has_a_former_leaders_entry, "sync_notices:commit_if_synced", "log.matches", "max"),
         (the_notice_is_a_former_leaders, "state:RaftState._reset", "self.notified_index = 0", "pass"),
-        (a_former_leader_names_an_index_that_may_be_lost, "step:step", "message.term >= state.term", "True"),
+        (
+            a_former_leader_names_an_index_that_may_be_lost,
+            "read_index:handle_response",
+            "message.term >= state.term",
+            "True",
+        ),
     ],
 )
 def test_otherwise_the_shortcut_is_not_taken(story, where, old, new):

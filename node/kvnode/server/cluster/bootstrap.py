@@ -3,7 +3,7 @@
 A member that lost its disk must never rejoin under its old ID.  It has forgotten its vote and the
 entries that it acknowledged, so it could help elect a leader that lacks them.  Therefore a member
 with an empty directory asks the others first.  If the cluster already knows it, it exits with a status
-that tells operators to replace it.
+that tells operators to replace it.  Members that don't answer now are asked later, by ``newcomer``.
 """
 
 import asyncio
@@ -30,6 +30,7 @@ __all__ = [
     "find_mismatch",
     "found_cluster",
     "join_cluster",
+    "lost_disk_error",
 ]
 
 #: How long a founding member waits for the others to say whether they already know it.
@@ -106,7 +107,7 @@ async def found_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
                 return await join_cluster(config, ask)
             raise _removed_error(config, own_id)
         if own_id in (int(m) for m in answer["started"]):
-            raise _lost_disk_error(config, own_id, cluster)
+            raise lost_disk_error(config, own_id, cluster)
     founders = {name: (ids[name], tuple(urls)) for name, urls in config.initial_cluster.items()}
     return NewMember(cluster, own_id, founders)
 
@@ -145,7 +146,7 @@ async def join_cluster(config: NodeConfig, ask: AskCluster) -> NewMember:
                     member = int(fields["id"])
                     cluster = int(answer["cluster_id"])
                     if fields["name"] or member in (int(m) for m in answer["started"]):
-                        raise _lost_disk_error(
+                        raise lost_disk_error(
                             config, member, cluster, is_reader=fields.get("is_reader", False)
                         )
                     return NewMember(cluster, member, None)
@@ -297,11 +298,15 @@ async def ask_all(urls: Iterable[str], ask: AskCluster, timeout_s: float) -> lis
     return [answer for answer in answers if answer is not None]
 
 
-def _lost_disk_error(config: NodeConfig, member: int, cluster: int, *, is_reader: bool = False) -> StartError:
+def lost_disk_error(
+    config: NodeConfig, member: int, cluster: int, *, is_reader: bool = False, has_files: bool = False
+) -> StartError:
+    """``has_files`` means that the directory holds the member's ID by now, although it has no log entries."""
+    state, first_step = ("has no log entries", "empty the directory, ") if has_files else ("is empty", "")
     return StartError(
-        f"the data directory {config.data_dir} is empty, but cluster {cluster:x} knows this member as"
-        f" {member:x}, which has already joined: its disk was lost; remove {member:x} from the cluster"
-        f" and add it again{' with --reader' if is_reader else ''}. On another member, run"
+        f"the data directory {config.data_dir} {state}, but cluster {cluster:x} knows this member as"
+        f" {member:x}, which has already joined: its disk was lost; {first_step}remove {member:x} from the"
+        f" cluster and add it again{' with --reader' if is_reader else ''}. On another member, run"
         f" `kvctl member remove {member:x}` and {_rejoin_advice(config, is_reader=is_reader)}",
         exit_code=ExitCode.LOST,
     )

@@ -7,11 +7,12 @@ from kvnode.apply.commands import CommandKind
 from kvnode.apply.membership import MemberAttributes, encode_member_attributes
 from kvnode.config.node import NodeConfig
 from kvnode.config.settings import NEEDS_PASSWORD
+from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.server.cluster.leveling import LevelRaiser
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
 from kvnode.server.errors import ExitCode, StartError
-from kvnode.server.polling import wait_for_event
+from kvnode.server.polling import wait_for_event, wait_until
 from kvnode.server.upkeep.corruption import CorruptionChecks
 from kvnode.status import KvError
 
@@ -83,6 +84,9 @@ class Joining:
         while True:
             record = self._state.applier.membership.get(consensus.node.member_id)
             if record is not None and consensus.node.leader_id:
+                # After a crash, a published member without entries would look as if it had lost its disk.
+                if not await wait_until(lambda: consensus.replica.log.last_index() > GENESIS_INDEX, RETRY_S):
+                    continue
                 try:
                     if record.name == config.name and record.client_urls == config.advertise_client_urls:
                         # Clients are served from now on.  After a restart, the state may still lack writes

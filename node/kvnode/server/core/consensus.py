@@ -26,7 +26,7 @@ from kvnode.apply.written import Written, as_message
 from kvnode.auth.caller import MEMBER, Caller
 from kvnode.base.beat import Beat
 from kvnode.config.node import NodeConfig
-from kvnode.raft.errors import ImpossibleMessageError
+from kvnode.raft.errors import ImpossibleMessageError, LostCommitError
 from kvnode.raft.events import Event, LeaderChanged
 from kvnode.raft.messages import InstallSnapshot, Message, Propose
 from kvnode.raft.ready import Persist, Role
@@ -43,7 +43,7 @@ from kvnode.server.core.reads import Reads
 from kvnode.server.core.replica import Replica, Requests
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
-from kvnode.server.errors import DiskStalledError, RequestTimeoutError
+from kvnode.server.errors import DiskStalledError, RequestTimeoutError, StartError
 from kvnode.server.ports import PeerTransport
 from kvnode.server.stats import MemberStats
 from kvnode.server.unexpected import unexpected
@@ -312,11 +312,28 @@ class Consensus:
     def _step(self, message: Message) -> None:
         try:
             self.replica.step(message)
+        except LostCommitError as error:
+            self._leave_leader(message.from_id, error)
         except ImpossibleMessageError as error:
             peer = self._stats.peer(message.from_id)
             peer.receive_failures += 1
             if peer.receive_failures.bit_count() == 1:  # log the 1st, 2nd, 4th, 8th, ...
                 log.warning("ignored an impossible message: %s", error)
+
+    def _leave_leader(self, leader_id: MemberId, cause: LostCommitError) -> None:
+        """End this member.  The status isn't that of damage, because an operator would delete the data."""
+        node = self.node
+        # ``--force-new-cluster`` commits entries on its own, the last of which remove the former leader.
+        if node.applied_index < node.commit_index or leader_id not in node.conf_state.voters:
+            return
+        error = StartError(
+            f"this member has writes that the cluster lacks: {cause}. Other members must have lost their"
+            " data, so keep this data directory. To continue with its data, stop all members, start this one"
+            " with --force-new-cluster, and add the others again. To give those writes up, remove this"
+            " member, and add it again with an empty directory"
+        )
+        error.__cause__ = cause
+        self.failure.report(error)
 
     def offer(self, message: InstallSnapshot, staged: StagedState) -> bool:
         """Offer a received state to the Raft core.  Return whether the core installs it.

@@ -1,7 +1,7 @@
 """Raft paper section 5.3: log replication."""
 
 import pytest
-from kvnode.raft.errors import ImpossibleMessageError, RaftInvariantError
+from kvnode.raft.errors import ImpossibleMessageError, LostCommitError, RaftInvariantError
 from kvnode.raft.events import TruncatedLog
 from kvnode.raft.messages import AppendEntries, AppendEntriesResponse
 from kvnode.raft.progress import ProgressState
@@ -253,7 +253,8 @@ def test_a_committed_entry_is_never_dropped():
     """Figure 3, state machine safety: a message that would drop one is an error."""
     world = World([1, 2, 3], logs={1: [1, 1]})
     world[1].step(append(3, 1, [], commit=3))
-    world[1].step(append(1, 1, [9, 9]))
+    with pytest.raises(LostCommitError):
+        world[1].step(append(1, 1, [9, 9]))
     assert world[1].last_index == 3
     with pytest.raises(RaftInvariantError):
         world[1]._state.log.merge(1, past_entries([9, 9]))

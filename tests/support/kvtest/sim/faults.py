@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvnode.cli.failures import explain
+from kvnode.raft.errors import LostCommitError
 from kvnode.raft.types import MemberId
 from kvnode.server.cluster.reconfiguration import Reconfiguration
 from kvnode.server.errors import ExitCode, StartError
@@ -24,6 +25,8 @@ __all__ = ["SimFaults"]
 
 #: Seconds after which a membership change without an answer is tried again.
 GIVE_UP_S = 6.0
+#: For this long before a blackout, some members get no writes.
+LAG_S = 0.5
 
 
 class SimFaults:
@@ -199,6 +202,31 @@ class SimFaults:
         world.die(process)
         world.add_disk(process.member_id)
 
+    def black_out(self) -> None:
+        """Let a minority miss some writes. Then stop all members, and empty the disk of another one."""
+        world = self._world
+        process = self._to_be_lost()
+        if process is None:
+            return
+        lost = process.member_id
+        self.doomed.add(lost)
+        members = [each.member_id for each in world.up()]
+        lagging = world.chance.sample([each for each in members if each != lost], (len(members) - 1) // 2)
+        world.network.sever({(a, b) for a in members for b in members if (a in lagging) != (b in lagging)})
+        starts_s = {member_id: world.chance.choice([0.01, 1.5, 5.0]) for member_id in members}
+
+        def lose_power() -> None:
+            if world.is_calm:
+                return
+            world.note("blackout", "empties", lost, "starts after", starts_s)
+            for each in list(world.processes.values()):
+                world.die(each, starts_s.get(each.member_id))
+            world.add_disk(lost)
+            world.network.sever(set())
+
+        self._busy_until_s = world.now_s + LAG_S  # or ``replace`` would find the disk in order
+        world.after(LAG_S, lose_power)
+
     def _to_be_lost(self) -> Process | None:
         """Return a member whose loss the cluster survives, or None while another one is missing."""
         world = self._world
@@ -232,7 +260,7 @@ class SimFaults:
         elif code == ExitCode.LOST and disk.is_replacement:
             world.counts["identity refused"] += 1
             world.retired.add(member_id)
-        elif not isinstance(error, StorageError | StartError):
+        elif not isinstance(error, StorageError | StartError) or isinstance(error.__cause__, LostCommitError):
             world.fail(error)
         elif code != ExitCode.OTHER or (isinstance(error, StorageError) and not disk.has_failed):
             broken = InvariantBrokenError(f"member {member_id} ended with {code} without a reason: {error}")

@@ -22,7 +22,8 @@ _defaults = cache(local_config)
 def config_of(world: "SimWorld", member_id: MemberId) -> NodeConfig:
     """Return the configuration for the next start of a member."""
     rng, plan, disk = world.rng, world.plan, world.disks[member_id]
-    is_founder = member_id <= plan.voters and not disk.is_replacement
+    # After a blackout, nobody has changed the flags of the member that has lost its disk.
+    is_founder = member_id <= plan.voters and (not disk.is_replacement or bool(plan.blackouts))
     others = range(1, plan.voters + 1) if is_founder else world.disks
     checks_hashes = rng.random() < 0.3
     slice_records = rng.choice([5, 50])

@@ -55,6 +55,8 @@ class Mutant(NamedTuple):
         return ((self.where, self.old, self.new), *self.also)
 
 
+_NEWCOMER = "kvnode.server.cluster.newcomer:Newcomer.admits"
+
 MUTANTS = (
     # Disks.
     Mutant(
@@ -181,6 +183,15 @@ MUTANTS = (
         'if fields["name"] or member in (int(m) for m in answer["started"]):',
         "if False:",
         "bad-disks",
+        also=((_NEWCOMER, "if self._has_entries or", "if True or"),),
+    ),
+    Mutant(
+        "asks-only-at-start",
+        "votes with an emptied disk if no other member has answered at its start",
+        _NEWCOMER,
+        "if self._has_entries or",
+        "if True or",
+        "emptied-disks",
     ),
     # Silent leaders.
     Mutant(

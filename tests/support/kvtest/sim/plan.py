@@ -58,6 +58,10 @@ class SimPlan:
     failed_syncs: float = 0.0
     bit_flips: float = 0.0
     wiped_disks: float = 0.0
+    #: All members lose power while one of them lags, and another loses its disk. They start in any order.
+    blackouts: float = 0.0
+    #: The founders start in any order, within this time.
+    first_starts_s: float = 0.0
     #: A deletion of several keys takes up to this much longer.
     deletion_s: float = 0.0
     # Changes to the cluster.
@@ -80,6 +84,11 @@ class SimPlan:
     #: Writes that fill the memory, and changes of a member's memory limit.
     floods: float = 0.0
     resizes: float = 0.0
+
+    @property
+    def loses_disks(self) -> bool:
+        """Whether an operator has to replace members."""
+        return bool(self.bit_flips or self.wiped_disks or self.blackouts)
 
 
 PLANS = {
@@ -176,6 +185,12 @@ PLANS = {
     "short-outages-of-five": SimPlan(
         voters=5, seconds=15.0, outages=1.0, false_suspicions=0.8, loss=0.1, writes=15.0, conf_changes=0.3
     ),
+    "emptied-disks": SimPlan(
+        seconds=30.0, blackouts=0.5, first_starts_s=4.0, writes=15.0, watches=5.0, crashes=0.1, freezes=0.05
+    ),
+    "emptied-disks-of-five": SimPlan(
+        voters=5, blackouts=0.5, first_starts_s=4.0, writes=10.0, watches=5.0, crashes=0.1, freezes=0.05
+    ),
 }
 
 
@@ -223,6 +238,7 @@ _RATES = {
     "floods": "F",
     "resizes": "R",
     "outages": "O",
+    "blackouts": "B",
 }
 _KINDS = {letter: kind for kind, letter in _RATES.items()}
 

@@ -59,7 +59,7 @@ def _settle(world: "SimWorld", after: str) -> None:
     """Wait until all members agree and have finished their work."""
     for tenths in range(10 * RECOVERY_S):
         if tenths % 10 == 0:
-            if world.plan.bit_flips or world.plan.wiped_disks:
+            if world.plan.loses_disks:
                 world.faults.replace()
             if world.plan.alarms and _has_alarm(world):
                 world.clients.change_alarm(is_over=True)

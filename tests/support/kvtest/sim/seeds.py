@@ -42,6 +42,7 @@ FAULTS = {
     "silent sender": "senders of snapshots that fell silent",
     "stopped reader": "backups whose client stopped reading",
     "wiped disk": "disks wiped",
+    "blackout": "outages of all members that cost a disk",
     "transfer": "leadership transfers",
     "changed": "membership changes",
     "snapshot installed": "snapshots to lagging members",

@@ -110,6 +110,7 @@ class SimWorld:
             "failed_syncs": self.faults.fail_sync,
             "bit_flips": self.faults.flip_bit,
             "wiped_disks": self.faults.wipe_disk,
+            "blackouts": self.faults.black_out,
             "transfers": self.faults.transfer,
             "conf_changes": self.faults.change_members,
             "reader_changes": self.faults.change_readers,
@@ -142,14 +143,19 @@ class SimWorld:
     def _run(self) -> None:
         for number in range(1, self.plan.voters + 1):
             self.add_disk(MemberId(number))
-            self.restart(MemberId(number))
+            if self.plan.first_starts_s:
+                self.after(
+                    self.rng.uniform(0, self.plan.first_starts_s), partial(self.restart, MemberId(number))
+                )
+            else:
+                self.restart(MemberId(number))
         if self.plan.follower_kills:
             self.follower = SimFollower(self)
             self._works["follower_kills"] = self.follower.kill
         for act in self.acts:
             self.after(act.at_s, partial(self._perform, act))
         self._repeat(10.0, self.clients.catch_up)
-        if self.plan.bit_flips or self.plan.wiped_disks:
+        if self.plan.loses_disks:
             self._repeat(2.0, self.faults.replace)
         self.advance(self.plan.seconds)
         recover(self)
@@ -250,8 +256,8 @@ class SimWorld:
             for engine in process.disk.engines.values():
                 engine.damaged.clear()
 
-    def die(self, process: Process) -> None:
-        """Kill a process, or clean up after one that has ended. Start it again later."""
+    def die(self, process: Process, repair_s: float | None = None) -> None:
+        """Kill a process, or clean up after one that has ended. Start it again after ``repair_s``."""
         member_id = process.member_id
         del self.processes[member_id]
         if process.has_exited:
@@ -262,4 +268,7 @@ class SimWorld:
             is_power_lost = self.rng.random() < 0.6
             self.note("crash", member_id, "power lost" if is_power_lost else "killed")
         process.end(is_power_lost=is_power_lost)
-        self.after(self.rng.choice(self.plan.repair_s), partial(self.restart, member_id))
+        self.after(
+            self.rng.choice(self.plan.repair_s) if repair_s is None else repair_s,
+            partial(self.restart, member_id),
+        )
