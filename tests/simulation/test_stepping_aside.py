@@ -55,6 +55,8 @@ class Story(SimWorld):
         tasks = []
         self.processes[number].call(lambda: tasks.append(asyncio.ensure_future(work(self.member(number)))))
         self.advance(0.001)
+        while not tasks:  # a member that applies a command takes longer for a turn
+            self.advance(0.001)
         return tasks[0]
 
     def aside_during(self, seconds):
