@@ -16,15 +16,16 @@ from typing import Final, NamedTuple
 
 __all__ = ["acknowledges_nothing", "received_segments"]
 
-#: From ``tcp_info`` of Linux 4.6 and later: unacked, sacked, rtt, rttvar, segs_in, data_segs_out.
-_INFO: Final = struct.Struct("=24xII36xII64xI12xI")
+#: From ``tcp_info`` of Linux 4.6 and later: retransmits, unacked, sacked, rtt, rttvar, segs_in, data_segs_out.
+_INFO: Final = struct.Struct("=2xB21xII36xII64xI12xI")
 #: From that of Linux 5.4 and later: bytes_received, data_segs_in, delivered, rcv_ooopack.
 _NEWER_INFO: Final = struct.Struct("=128xQ16xI36xI28xI")
 #: This many segments must really leave, including retransmissions.  Bytes that wait for a closed window or
 #: for a retransmission timeout don't count, so a lossy network delays the answer instead of falsifying it.
 _SEGMENTS: Final = 6
 #: Under load, unanswered segments have filled the congestion window before the first ping.  This many count
-#: for each connection; no more, because a single lost acknowledgement may cover them all.
+#: for each connection; no more, because a single lost acknowledgement may cover them all.  Their
+#: retransmissions count too, because each asks for its own.  The answers to a deaf leader are such segments.
 _EARLIER_SEGMENTS: Final = 2
 #: The pause after each ping.  A verdict needs several pings, so that one burst of loss is not enough.
 _PAUSE_S: Final = 0.02
@@ -78,12 +79,12 @@ def _read(sockets: Sequence[socket.socket | None]) -> _Counts:
         if sock is None or sys.platform != "linux":
             raise ConnectionError("no TCP counters")
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _NEWER_INFO.size)
-        unacked, sacked, rtt_us, rttvar_us, segments_in, segments_out = _INFO.unpack_from(info)
+        repeats, unacked, sacked, rtt_us, rttvar_us, segments_in, segments_out = _INFO.unpack_from(info)
         received += segments_in
         if len(info) == _NEWER_INFO.size:
             new_bytes, data_segments, acknowledged, out_of_order = _NEWER_INFO.unpack(info)
             received += new_bytes + acknowledged + out_of_order - data_segments
         sent += segments_out
-        unanswered += min(unacked - sacked, _EARLIER_SEGMENTS)
+        unanswered += min(unacked - sacked, _EARLIER_SEGMENTS) + repeats
         round_trip_us = max(round_trip_us, rtt_us + 2 * rttvar_us)
     return _Counts(received, sent, unanswered, round_trip_us / 1e6)

@@ -12,6 +12,7 @@ from kvnode.transport.frames import FrameType, frame
 from kvnode.transport.silence import acknowledges_nothing, received_segments
 from kvtest.waiting import until
 
+from .test_connection import retransmissions
 from .test_peers import Side, listen
 
 SO_ATTACH_FILTER = 26
@@ -108,3 +109,20 @@ async def test_the_retransmissions_of_a_deaf_peer_are_no_sign_of_life():
             heard, arrived = received_segments([own]), segments()
             await until(lambda: segments() > arrived)
             assert before < heard == received_segments([own])
+
+
+@linux_only
+async def test_retransmissions_before_the_probe_count(monkeypatch):
+    """By then, TCP's back-off lets hardly anything else leave."""
+    monkeypatch.setattr(silence, "_MAX_PINGS", 3)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as own,
+    ):
+        deaf, _ = server.accept()
+        with deaf:
+            drop_packets(deaf)
+            monkeypatch.setattr(silence, "_SEGMENTS", 3)
+            own.send(b"answer")
+            await until(lambda: retransmissions(own)[0] >= 2)
+            assert await acknowledges_nothing([own], lambda: None)
