@@ -8,8 +8,6 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from kvnode.base.patience import at_least_election_timeout
-from kvnode.config.node import NodeConfig
 from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.ports import PeerTransport
@@ -25,12 +23,9 @@ _TIMEOUT_S: Final = 2.0
 class CatchingUp:
     """Asks the other members to catch up, and does so for them."""
 
-    def __init__(
-        self, config: NodeConfig, consensus: Consensus, transport: PeerTransport, calls: Calls
-    ) -> None:
+    def __init__(self, consensus: Consensus, transport: PeerTransport, calls: Calls) -> None:
         self._consensus = consensus
         self._transport = transport
-        self._timeout_s = at_least_election_timeout(_TIMEOUT_S, config.election_timeout_ms)
         calls.serve(_METHOD, self._answer, needs_leader=False)
 
     async def wait_for_others(self) -> None:
@@ -42,7 +37,7 @@ class CatchingUp:
 
     async def _ask(self, member_id: int) -> None:
         with suppress(KvError):  # also from a release without this call
-            await self._transport.call(member_id, _METHOD, b"", self._timeout_s)
+            await self._transport.call(member_id, _METHOD, b"", _TIMEOUT_S)
 
     async def _answer(self, payload: bytes) -> bytes:
         await self._consensus.confirm_linearizable()
