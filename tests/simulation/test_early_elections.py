@@ -119,7 +119,7 @@ def test_a_transfer_that_a_later_one_has_replaced_is_not_repeated(world, leader,
     world.advance(8)
     assert isinstance(earlier.exception(), RequestTimeoutError)
     assert later.result() is None
-    assert world.leader().member_id in followers
+    assert world.leader().member_id == min(followers)
 
 
 @story
