@@ -16,9 +16,9 @@ from typing import Final, NamedTuple
 
 __all__ = ["acknowledges_nothing", "received_segments"]
 
-#: From ``tcp_info`` of Linux 4.6 and later: retransmits, unacked, sacked, rtt, rttvar, segs_in, data_segs_out.
+#: From ``tcp_info`` since Linux 4.6: retransmits, unacked, sacked, rtt, rttvar, segs_in, data_segs_out.
 _INFO: Final = struct.Struct("=2xB21xII36xII64xI12xI")
-#: From that of Linux 5.4 and later: bytes_received, data_segs_in, delivered, rcv_ooopack.
+#: Since Linux 5.4: bytes_received, data_segs_in, delivered, rcv_ooopack.
 _NEWER_INFO: Final = struct.Struct("=128xQ16xI36xI28xI")
 #: This many segments must really leave, including retransmissions.  Bytes that wait for a closed window or
 #: for a retransmission timeout don't count, so a lossy network delays the answer instead of falsifying it.
