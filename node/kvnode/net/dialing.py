@@ -40,4 +40,6 @@ async def connect_to_any(protocol: Any, addresses: Sequence[str], port: int, loc
 
 def _info(address: str, port: int) -> AddrInfoType:
     """Only ``getaddrinfo`` understands the zone of a link-local address.  It sends no query for a number."""
-    return socket.getaddrinfo(address, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+    info = socket.getaddrinfo(address, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+    # uvloop looks at the host and port only, so the zone must stay in the host.
+    return *info[:4], (address, *info[4][1:])
