@@ -10,6 +10,7 @@ __all__ = [
     "LeaderChangedError",
     "LeaderFailureTimeoutError",
     "LearnerNotReadyError",
+    "LostWritesError",
     "NoLeaderError",
     "NotEnoughStartedMembersError",
     "NotLeaderError",
@@ -148,3 +149,15 @@ class StartError(Exception):
     def __init__(self, sentence: str, *, exit_code: int = ExitCode.OTHER) -> None:
         super().__init__(sentence)
         self.exit_code = exit_code
+
+
+class LostWritesError(StartError):
+    """The status isn't that of damage, because an operator would then delete the data."""
+
+    def __init__(self, evidence: str) -> None:
+        super().__init__(
+            f"this member has writes that the cluster lacks: {evidence}. Other members must have lost their"
+            " data, so keep this data directory. To continue with its data, stop all members, start this one"
+            " with --force-new-cluster, and add the others again. To give those writes up, remove this"
+            " member, and add it again with an empty directory"
+        )

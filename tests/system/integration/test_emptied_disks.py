@@ -85,3 +85,24 @@ def test_the_last_member_with_data_stops_and_can_continue_alone(cluster) -> None
     survivor.command = (*survivor.command, "--force-new-cluster")
     survivor.restart()
     assert count_keys(survivor) == 40
+
+
+def test_a_member_notices_a_new_cluster_with_the_same_terms(cluster) -> None:
+    trio: ClusterProcesses = cluster(3)
+    survivor, *emptied = trio
+    put(survivor, 20)
+    old_term = survivor.status().raftTerm
+    for member in trio:
+        member.kill()
+    for member in emptied:
+        shutil.rmtree(member.data_dir)
+        member.start()
+    for member in emptied:
+        member.wait_serving()
+    while emptied[0].status().raftTerm < old_term:  # usually both first elections end in the same term
+        for member, other in (emptied, emptied[::-1]):
+            succeeds(member, "move-leader", f"{other.status().header.member_id:x}")
+    put(emptied[0], 60)
+    survivor.start()
+    assert survivor.wait_exit(DEADLINE_S) == ExitCode.OTHER
+    assert "this member has writes that the cluster lacks" in survivor.log_text

@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+from contextlib import suppress
+from typing import Final
 
 from kvnode.apply.commands import CommandKind
 from kvnode.apply.membership import MemberAttributes, encode_member_attributes
@@ -9,9 +11,10 @@ from kvnode.config.node import NodeConfig
 from kvnode.config.settings import NEEDS_PASSWORD
 from kvnode.raft.storage import GENESIS_INDEX
 from kvnode.server.cluster.leveling import LevelRaiser
+from kvnode.server.core.calls import Calls
 from kvnode.server.core.consensus import Consensus
 from kvnode.server.core.state import State
-from kvnode.server.errors import ExitCode, StartError
+from kvnode.server.errors import ExitCode, LostWritesError, StartError
 from kvnode.server.polling import wait_for_event, wait_until
 from kvnode.server.upkeep.corruption import CorruptionChecks
 from kvnode.status import KvError
@@ -19,6 +22,7 @@ from kvnode.status import KvError
 __all__ = ["Joining"]
 
 RETRY_S = 0.5
+_HISTORY_CALL: Final = "history_id"
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +43,7 @@ class Joining:
         state: State,
         corruption: CorruptionChecks,
         leveling: LevelRaiser,
+        calls: Calls,
     ) -> None:
         if config.relies_on_users and not state.applier.auth.is_enabled and _is_newly_restored(state):
             raise StartError(NEEDS_PASSWORD, exit_code=ExitCode.CONFIG)
@@ -47,6 +52,8 @@ class Joining:
         self._state = state
         self._corruption = corruption
         self._leveling = leveling
+        self._calls = calls
+        calls.serve(_HISTORY_CALL, self._answer_history)
         self._changed = asyncio.Event()
         self._done = asyncio.Event()
 
@@ -62,6 +69,30 @@ class Joining:
     def membership_changed(self) -> None:
         """Let ``publish`` look at the membership again."""
         self._changed.set()
+
+    def _history_id(self) -> int:
+        return self._state.applier.history.lineage(0).id
+
+    async def _answer_history(self, payload: bytes) -> bytes:
+        await self._consensus.confirm_linearizable()
+        return b"%d" % self._history_id()
+
+    async def _catch_up(self) -> None:
+        """Apply all that is committed.  Raise ``LostWritesError`` if the cluster has begun anew meanwhile.
+
+        Raft can't notice that if both logs have the same terms, but each has a random history ID.
+        """
+        own_id = leaders_id = self._history_id()
+        if own_id and not self._consensus.node.is_leader:
+            with suppress(KvError):  # also from a release without this call
+                answer = await self._calls.ask_leader(
+                    _HISTORY_CALL, b"", should_retry=lambda _: False, retries_on_leader_change=True
+                )
+                leaders_id = int(answer)
+        await self._consensus.confirm_linearizable()
+        # If the leader's history had followed this member's, this member would be in it by now.
+        if leaders_id not in (0, own_id) and self._history_id() == own_id:
+            raise LostWritesError(f"its history is {own_id:x}, but the leader's is {leaders_id:x}")
 
     async def _require_password(self) -> None:
         if self._config.root_password:
@@ -91,7 +122,7 @@ class Joining:
                     if record.name == config.name and record.client_urls == config.advertise_client_urls:
                         # Clients are served from now on.  After a restart, the state may still lack writes
                         # that this member has acknowledged, so catch up first.
-                        await consensus.confirm_linearizable()
+                        await self._catch_up()
                         await self._require_password()
                         unsubscribe()
                         self._done.set()

@@ -43,7 +43,7 @@ from kvnode.server.core.reads import Reads
 from kvnode.server.core.replica import Replica, Requests
 from kvnode.server.core.state import State
 from kvnode.server.core.storage_thread import StorageThread
-from kvnode.server.errors import DiskStalledError, RequestTimeoutError, StartError
+from kvnode.server.errors import DiskStalledError, LostWritesError, RequestTimeoutError
 from kvnode.server.ports import PeerTransport
 from kvnode.server.stats import MemberStats
 from kvnode.server.unexpected import unexpected
@@ -321,19 +321,11 @@ class Consensus:
                 log.warning("ignored an impossible message: %s", error)
 
     def _leave_leader(self, leader_id: MemberId, cause: LostCommitError) -> None:
-        """End this member.  The status isn't that of damage, because an operator would delete the data."""
         node = self.node
         # ``--force-new-cluster`` commits entries on its own, the last of which remove the former leader.
         if node.applied_index < node.commit_index or leader_id not in node.conf_state.voters:
             return
-        error = StartError(
-            f"this member has writes that the cluster lacks: {cause}. Other members must have lost their"
-            " data, so keep this data directory. To continue with its data, stop all members, start this one"
-            " with --force-new-cluster, and add the others again. To give those writes up, remove this"
-            " member, and add it again with an empty directory"
-        )
-        error.__cause__ = cause
-        self.failure.report(error)
+        self.failure.report(LostWritesError(str(cause)))
 
     def offer(self, message: InstallSnapshot, staged: StagedState) -> bool:
         """Offer a received state to the Raft core.  Return whether the core installs it.
