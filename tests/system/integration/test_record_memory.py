@@ -59,13 +59,10 @@ def test_records_give_way_to_keys(tmp_path):
 
 @pytest.mark.nightly
 @pytest.mark.outside
-def test_records_give_way_to_clients(tmp_path):
+def test_clients_get_their_memory_beside_the_records(tmp_path):
     with limited_member(tmp_path, limit_bytes=128 * MIB) as (member, _), Client(member.client_url) as kv:
         fill(kv, 0, 60_000)
-        before_bytes = cached_bytes(member)
         watches = [kv.watch(f"{number:020000}") for number in range(500)]
         assert len(kv.get_prefix("0")) == 60_000
-        kv.put("other", "")
-        wait_until(lambda: cached_bytes(member) < before_bytes - 2 * MIB)
-        for watch in watches:
-            watch.close()
+        kv.put(f"{499:020000}", "last")
+        assert next(watches[-1]).record.value == b"last"

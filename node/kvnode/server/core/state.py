@@ -97,6 +97,8 @@ class State:
         self.defragment_count = 0
         #: Set this when there may be space to free.
         self.space_released = asyncio.Event()
+        #: Set this when records are missing from the cache, and would fit.
+        self.has_room_for_records = asyncio.Event()
         self._responds_until_s = 0.0
         #: For work on the state's database that may take long.
         self.thread = StorageThread(self._loop, "kvnode-state")
@@ -176,8 +178,8 @@ class State:
 
     def replaced(self) -> None:
         """Continue with the state of an installed snapshot."""
-        self._switch_store()
         self._wake()
+        self._switch_store()
         # The skipped entries may have changed users, so no token can be trusted any longer.
         self.tokens.clear()
         for _ in self.auth_changes.tell(self.applier.auth):
@@ -192,7 +194,7 @@ class State:
     def _switch_store(self) -> None:
         if self._store is not self.applier.store:
             self.applier.store.resize_cache(self._store.cache.limit_bytes)
-            self.applier.store.cache.current.resize(self._store.cache.current.limit_bytes)
+            self._memory.has_changed.set()
             self._store.replacement = self.applier.store
             self._store = self.applier.store
         revision = self.hub.revision
@@ -267,13 +269,13 @@ class State:
         steps = self.applier.engine.warm_cache(self._memory.free_bytes())
         await this_scheduler().run(steps, Priority.CLIENT)
         while True:
-            await self.until(self._wants_records)
+            await self.has_room_for_records.wait()
+            await self.until(lambda: not self.applier.following.is_filling)
             begun_s = self._loop.time()
             await this_scheduler().run(fill_cache(self.applier.store), Priority.UPKEEP)
+            self.has_room_for_records.clear()
+            self._memory.has_changed.set()  # there may be room for more
             await asyncio.sleep(FILL_PAUSE_FACTOR * (self._loop.time() - begun_s))
-
-    def _wants_records(self) -> bool:
-        return self.applier.store.cache.current.is_worth_filling and not self.applier.following.is_filling
 
     async def defragment(self) -> None:
         """Rewrite the state to reclaim the space of deleted records; requests are served meanwhile."""

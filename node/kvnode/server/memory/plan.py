@@ -153,7 +153,7 @@ def ceilings_for(limit_bytes: int) -> Ceilings:
 
 
 def records_bytes(limit_bytes: int, unused_bytes: int, *, is_machine: bool) -> int:
-    """Return the most that the current records may take.  Half of the unused memory stays free.
+    """Return the most that the current records may take.  Half of the data's unused share stays free.
 
     ``is_machine`` says that the limit is only the machine's memory, which other programs need too.
     """

@@ -285,6 +285,25 @@ async def test_the_cache_gives_way_to_a_crowded_process_and_to_the_data(site, mo
     await until(lambda: site.store.cache.limit_bytes == site.store.cache.memory_bytes == 0)
 
 
+async def test_a_client_gets_the_records_memory_at_once_and_they_return_without_a_write(site, monkeypatch):
+    await site.start()
+    await site.fill(small_plan(LIMIT_BYTES).data // 4)
+    memory, current = site.member.memory, site.store.cache.current
+    await until(lambda: current.memory_bytes > 10_000)
+    wanted_bytes = 4 << 20
+    others_bytes = memory.plan.soft_limit - wanted_bytes - 1000
+    monkeypatch.setattr(memory_limit, "used_bytes", lambda: others_bytes + current.memory_bytes)
+    assert not memory.process_has_room(2 * wanted_bytes)
+    assert current.memory_bytes > 10_000
+    memory.answers.take(wanted_bytes)
+    assert current.memory_bytes <= 1000
+    others_bytes = memory.plan.soft_limit
+    await until(lambda: current.limit_bytes == 0)
+    memory.answers.add(-wanted_bytes)
+    others_bytes = 0
+    await until(lambda: current.memory_bytes > 10_000)
+
+
 @pytest.mark.parametrize(("row", "is_old", "inherits"), [("capacity", 0, 1), ("data", 1, 1), ("data", 0, 0)])
 async def test_a_store_that_opens_too_full_keeps_its_room_until_it_shrinks(site, row, is_old, inherits):
     usual = small_plan(LIMIT_BYTES)
