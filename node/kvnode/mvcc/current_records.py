@@ -152,7 +152,18 @@ class CurrentRecords:
     def _index_of(self, packed: int) -> int:
         """Return the block whose range has a revision, or -1.  Compiled, this is faster than ``bisect``."""
         firsts = self._firsts
-        low, high = 0, len(firsts)
+        last = len(firsts) - 1
+        if last < 0 or packed < firsts[0]:
+            return -1
+        if packed >= firsts[last]:
+            return last
+        # Revisions are often spread evenly, so begin with a guess, and widen it until it holds the answer.
+        low = (packed - firsts[0]) * last // (firsts[last] - firsts[0])
+        high, step = low + 1, 1
+        while firsts[low] > packed:
+            low, high, step = max(low - step, 0), low, 4 * step
+        while firsts[high] <= packed:
+            low, high, step = high, min(high + step, last), 4 * step
         while low < high:
             middle = (low + high) >> 1
             if firsts[middle] <= packed:
