@@ -113,6 +113,8 @@ async def _calling(pieces: list[bytes], is_welcome: bool) -> Any:
             on_gone=lambda _: None,
             stats=PeerStats(),
         )
+        while transport.protocol is None:
+            await turns(1)
         await turns(2)
         if is_welcome:
             transport.protocol.data_received(WELCOME)
