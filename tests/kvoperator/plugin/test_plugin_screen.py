@@ -40,7 +40,7 @@ def facts(name: str = "demo", node: str = "node", **changes: object) -> Json:
         "checkTime": to_timestamp(NOW_S - 12),
         "operatorRuns": True,
         "clusterID": "8f3c61d2a07be594",
-        "version": "0.11.0",
+        "version": "0.12.0",
         "tls": True,
         "authentication": True,
         "operation": None,

@@ -38,7 +38,7 @@ ON_KUBERNETES = (
     # install.md and upgrade.md
     "helm install kvcluster charts/kvcluster -n kvcluster-system --create-namespace -f kvcluster-values.yaml",
     "helm upgrade kvcluster charts/kvcluster -n kvcluster-system -f kvcluster-values.yaml",
-    'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"version": "0.11.0"}}\'',
+    'kubectl patch kvcluster demo --type=merge -p \'{"spec": {"version": "0.12.0"}}\'',
     "helm rollback kvcluster -n kvcluster-system",
     "kubectl delete kvcluster demo",
     "helm uninstall kvcluster -n kvcluster-system",
@@ -78,7 +78,7 @@ NOT_RUN = {
     ),
     INSTALL_THE_CLIENT: "it would change this environment; a test below runs it",
     "make check     # lint, types and the fast tests": "it would run this test; .ci/run runs it",
-    "docker build --target node -t registry.example.com/kvcluster-node:0.11.0 .": (
+    "docker build --target node -t registry.example.com/kvcluster-node:0.12.0 .": (
         "it needs Docker; `make e2e` builds both images"
     ),
     **dict.fromkeys(ON_KUBERNETES, "it needs Kubernetes with the operator"),

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from kvtest.documents import ROOT
 
-ETCD_IMAGE = "localhost/kvcluster/etcd:0.11.0"
+ETCD_IMAGE = "localhost/kvcluster/etcd:0.12.0"
 """kubeadm needs the name etcd."""
 PATIENT = "--dial-timeout=60s --command-timeout=60s"
 

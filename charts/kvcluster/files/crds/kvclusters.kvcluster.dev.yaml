@@ -146,8 +146,8 @@ spec:
                   maxLength: 200
                   pattern: '^([A-Za-z0-9_][A-Za-z0-9_.-]{0,127})?(@sha256:[0-9a-f]{64})?$'
                   description: >-
-                    Version of the members, such as 0.11.0, which is the tag of their image. To pin the image's
-                    content, add its digest, as in 0.11.0@sha256:... By default, members keep the version that was the
+                    Version of the members, such as 0.12.0, which is the tag of their image. To pin the image's
+                    content, add its digest, as in 0.12.0@sha256:... By default, members keep the version that was the
                     operator's default when the cluster was created, even when the operator is upgraded.
                 image:
                   type: object
