@@ -4,8 +4,7 @@ A large response may not fit into the memory budget.  So such a part holds only 
 sub-revision in one integer) of its records.  gRPC needs a message's size first, so ``measure`` looks at all
 records before ``read`` returns them.
 
-To *locate* a record is to look up which file holds its large value, and to cache that for the read.  A
-*prefetch* is a function that another thread runs to load values into the page cache.
+A *prefetch* is a function that another thread runs to load values into the page cache.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -16,25 +15,18 @@ from kvnode.base.steps import Step, Steps
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.event_list import EventList
 from kvnode.mvcc.records import encode_deletion, encode_event, key_of_record, parse_record, varint
-from kvnode.mvcc.revision import MAIN_SHIFT, extended, is_tombstone, key_of, keys_of, versions_of
+from kvnode.mvcc.revision import MAIN_SHIFT, is_tombstone, key_of, keys_of, versions_of
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.wire import encode_repeated, repeated_size
 from kvnode.storage.engine import PREFETCH_RECORDS, Engine, Prefetch
 from kvnode.storage.values.references import Record
 
-__all__ = ["BatchReader", "Records", "StoredEvents", "StoredPairs", "is_scattered", "locate", "records_ahead"]
+__all__ = ["BatchReader", "Records", "StoredEvents", "StoredPairs", "is_scattered"]
 
 #: A step of ``measure`` looks up this many records, which takes about a millisecond.
 STEP_RECORDS: Final = 100
 #: Reading a record takes at least as long as copying this many bytes.
 _MIN_RECORD_BYTES: Final = 512
-#: A range read locates at most this many records in advance.  Not ``Final``, so that tests can lower it.
-LOCATED_RECORDS = 32_768
-#: A step of ``locate`` sorts or looks up this many records.
-_SORTED_PER_STEP: Final = 4096
-_LOCATED_PER_STEP: Final = 512
-#: ``locate`` does nothing if this share of the records is located already.
-_LOCATED_SHARE: Final = 0.75
 #: Encoded size of the ``type`` field in a delete event.
 _TYPE_BYTES: Final = 2
 #: Records are scattered if their revisions are further apart than this on average.
@@ -44,31 +36,6 @@ _NEAR_REVISIONS: Final = 6
 def is_scattered(versions: Sequence[int]) -> bool:
     """Whether these records were written at such different times that each needs its own look-up."""
     return (max(versions) - min(versions)) >> MAIN_SHIFT > _NEAR_REVISIONS * len(versions)
-
-
-def records_ahead(engine: Engine) -> int:
-    """Return how many records to ``locate`` at a time.  More would evict each other from the cache."""
-    return min(max(engine.located.capacity, _LOCATED_PER_STEP), LOCATED_RECORDS)
-
-
-def locate(engine: Engine, versions: Sequence[int]) -> Steps[None]:
-    """Locate the large values that a range read will need, in order of revision.
-
-    The records of a few successive keys are far apart in the database, but those of many thousands of keys
-    are dense enough for a scan.  If an earlier read has located most of them, skip the scan: it is faster to
-    look up the few that have changed since.
-    """
-    sample = list(versions[:: len(versions) // STEP_RECORDS + 1])
-    if engine.located.count(keys_of(sample)) >= _LOCATED_SHARE * len(sample):
-        return
-    ordered = versions_of()
-    for at in range(0, len(versions), _SORTED_PER_STEP):
-        ordered = extended(ordered, sorted(versions[at : at + _SORTED_PER_STEP]))
-        yield None
-    ordered = versions_of(sorted(ordered))  # only merges the runs
-    for at in range(0, len(ordered), _LOCATED_PER_STEP):
-        yield None
-        engine.locate(keys_of(list(ordered[at : at + _LOCATED_PER_STEP])))
 
 
 class Records:
@@ -151,42 +118,25 @@ class StoredPairs:
         self._tag = tag
         self._keys_only = keys_only
         self.versions = versions_of()
-        #: Whether to ``locate`` the records in advance.  That takes some memory, and helps only if the values
-        #: are large.
-        self.looks_ahead = False
         self._size_bytes = 0
 
     def __len__(self) -> int:
         return self._size_bytes
 
     def measure(self, records: Records) -> Steps[None]:
-        window = records_ahead(records.engine)
-        # The cache of locations holds only one window.  Measure the windows from last to first, so that the
-        # first one is still cached when ``read`` starts with it.
-        for first in reversed(range(0, len(self.versions), window)):
-            yield from self._locate(records, first)
-            end = min(first + window, len(self.versions))
-            for at in range(first, end, STEP_RECORDS):
-                chunk = self.versions[at : min(at + STEP_RECORDS, end)]
-                if self._keys_only:
-                    sizes = [len(records.without_value(packed)) for packed in chunk]
-                else:
-                    sizes = records.sizes(chunk)
-                if not all(sizes):
-                    raise CompactedError
-                self._size_bytes += repeated_size(sizes)
-                yield None
-
-    def _locate(self, records: Records, first: int) -> Steps[None]:
-        if (
-            self.looks_ahead
-            and not self._keys_only
-            and is_scattered(self.versions[first : first + STEP_RECORDS])
-        ):
-            yield from locate(records.engine, self.versions[first : first + records_ahead(records.engine)])
+        for at in range(0, len(self.versions), STEP_RECORDS):
+            chunk = self.versions[at : at + STEP_RECORDS]
+            if self._keys_only:
+                sizes = [len(records.without_value(packed)) for packed in chunk]
+            else:
+                sizes = records.sizes(chunk)
+            if not all(sizes):
+                raise CompactedError
+            self._size_bytes += repeated_size(sizes)
+            yield None
 
     def read(self, records: Records, room_bytes: Callable[[], int]) -> Iterator[bytes | Prefetch]:
-        """Yield encoded fields in chunks of about ``room_bytes()``, prefetches, and ``b""`` for a pause."""
+        """Yield encoded fields in chunks of about ``room_bytes()``, and prefetches."""
         if self._keys_only:
             yield from (
                 encode_repeated(self._tag, [records.without_value(packed)]) for packed in self.versions
@@ -194,11 +144,7 @@ class StoredPairs:
             return
         batches = BatchReader()
         at = 0
-        located_until = records_ahead(records.engine)
         while at < len(self.versions):
-            if at >= located_until:
-                yield from (b"" for _ in self._locate(records, at))
-                located_until = at + records_ahead(records.engine)
             batch = batches.read(records, self.versions, at, room_bytes())
             at += len(batch)
             fields = encode_repeated(self._tag, batch)

@@ -254,16 +254,6 @@ class RangeRead:
             yield from self._add_sorted(islice(merged, self._expected_pairs))
         _record_metrics(self.view.store, begun_s)
 
-    def add_found(self, revisions: list[int]) -> Steps[None]:
-        """An alternative to ``steps``: read the pairs, with values, at already known packed revisions."""
-        for at in range(0, len(revisions), STEP_KEYS):
-            if self.size_bytes > self._room_bytes:
-                break
-            if at:
-                self._step_bytes = 0
-                yield None
-            yield from self._add_pairs([], revisions[at : at + STEP_KEYS])
-
     def _add_sorted(self, rows: Iterator[_Row]) -> Steps[None]:
         missing = self._expected_pairs
         while missing > 0 and self.size_bytes <= self._room_bytes:
@@ -272,9 +262,8 @@ class RangeRead:
             missing -= STEP_KEYS
             yield from self._add_pairs([row[1] for row in islice(rows, STEP_KEYS)])
 
-    def _add_pairs(self, versions: list[KeyVersion], found: list[int] | None = None) -> Steps[None]:
-        """Add pairs to the response.  ``found`` replaces ``versions`` if the keys are unknown."""
-        revisions = found or list(map(itemgetter(1), versions))
+    def _add_pairs(self, versions: list[KeyVersion]) -> Steps[None]:
+        revisions = list(map(itemgetter(1), versions))
         at = 0
         while at < len(revisions) and self.size_bytes <= self._room_bytes:
             if self._must_pause(self.expected_bytes):
@@ -293,7 +282,7 @@ class RangeRead:
                 self._step_bytes += len(self.fields[-1])
             if end > at:
                 self.stored.versions = extended(self.stored.versions, revisions[at:end])
-                self.last_key = versions[end - 1][0] if versions else self.last_key
+                self.last_key = versions[end - 1][0]
             at = end
 
     def _sorted_rows(self, versions: list[KeyVersion], metas: list[_KeyAndMeta]) -> Steps[list[_Row]]:

@@ -189,16 +189,9 @@ class Engine(RevisionsView, Protocol):
         Sorted keys are the fastest.  A key without a record can take long.
         """
 
-    def locate(self, keys: list[bytes]) -> None:
-        """Cache the references of these sorted revision keys, if one scan is cheaper than single look-ups.
-
-        The cached locations speed up ``sizes`` and ``get_many``, also for snapshots and later lists.  On a
-        closed engine this is a no-op, because the list may continue in the engine that has replaced it.
-        """
-
     @property
     def located(self) -> ReferenceCache:
-        """The cache of the references that ``locate`` and earlier lists have looked up."""
+        """The cache of the references that earlier lists have looked up."""
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         """Read up to this much into the kernel's cache: first the records, then the newest large values."""

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from kvnode.api.requests import long_ranges
 from kvnode.apply.commands import CommandKind
-from kvnode.mvcc import stored
 from kvnode.mvcc.store import Store
 from kvnode.pb import rpc_pb2 as pb
 from kvnode.read import range_read
@@ -22,16 +21,12 @@ EVERYTHING = pb.RangeRequest(key=b"\0", range_end=b"\0")
 KEYS = 150
 
 
-async def test_lists_that_look_ahead_are_complete(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stored, "LOCATED_RECORDS", 40)
+async def test_lists_from_disk_and_in_pieces_are_complete(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(range_read, "STEP_KEYS", 20)
     monkeypatch.setattr(long_ranges, "FROM_DISK_BYTES", 0)
     monkeypatch.setattr(long_ranges, "sender_in_parts", lambda _: True)  # for the transport that has none
-    looks: list[int] = []
-    locate = stored.locate
-    monkeypatch.setattr(
-        stored, "locate", lambda engine, some: looks.append(len(some)) or locate(engine, some)
-    )
     member = LocalMember(local_config(max_request_bytes=50_000), written := MemoryEngine())
     async with serve(member) as served:
         for number in random.Random(1).sample(range(KEYS), KEYS):
@@ -47,14 +42,10 @@ async def test_lists_that_look_ahead_are_complete(tmp_path: Path, monkeypatch: p
         ):
             engine.load(list(written.iterate()))
             member.applier.engine, member.applier.store = engine, Store(engine)
-            looks.clear()
             assert list((await served.client.kv("KV/Range", EVERYTHING)).kvs) == expected
-            assert max(looks) == 40
-            looks.clear()
             call = served.client.stream_method("/etcdserverpb.KV/RangeStream")
             pieces = [
                 pb.RangeStreamResponse.FromString(piece).range_response
                 async for piece in call(EVERYTHING.SerializeToString(), timeout=DEADLINE_S)
             ]
             assert [pair for piece in pieces for pair in piece.kvs] == expected
-            assert max(looks) == 40

@@ -112,18 +112,6 @@ def test_the_size_of_a_slice_is_limited(small_slices):
     assert steps >= len(KEYS) // 7
 
 
-def test_small_pairs_that_were_found_earlier_are_read_in_slices(monkeypatch):
-    monkeypatch.setattr(range_read, "STEP_KEYS", 7)
-    machine = StateMachine()
-    for key in KEYS:
-        machine.put(key, b"v")
-    request = rpc.RangeRequest(key=b"\0", range_end=b"\0")
-    earlier, later = (RangeRead(StoreView(machine.applier.store), request) for _ in range(2))
-    finish(earlier.steps())
-    assert len(list(later.add_found(earlier.stored.versions.tolist()))) == len(KEYS) // 7
-    assert b"".join(later.fields) == b"".join(earlier.fields)
-
-
 def test_a_compaction_between_slices_ends_a_range(small_slices):
     machine = StateMachine()
     for key in KEYS:

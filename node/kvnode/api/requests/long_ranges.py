@@ -228,7 +228,6 @@ class LongRanges:
         memory = self._member.memory
         self._charge(queue, pending, read.held_bytes)
         if isinstance(read, RangeRead) and (memory.is_tight or _is_faster_from_disk(read, pending.call)):
-            read.stored.looks_ahead = not memory.is_tight
             read.leave_on_disk()
             self._charge(queue, pending, read.held_bytes)
         self._check_room(queue, pending)

@@ -1,9 +1,7 @@
 """KV.RangeStream: a range of any size in pieces, all of the same revision.
 
 A piece contains as many pairs as fit into about ``--max-request-bytes``.  It is read in short steps, so a
-list of a million keys doesn't block the event loop.  Between pieces, a stream normally remembers only the
-next key.  If its values are large and scattered over the database, it also looks up in advance where the next
-pairs are stored.
+list of a million keys doesn't block the event loop.  Between pieces, a stream remembers only the next key.
 
 Compactions don't wait for a stream, because its client may be slow.  If a compaction deletes records that the
 stream still needs, the stream fails with the same error as a Range of a compacted revision.
@@ -30,8 +28,6 @@ from kvnode.apply.checks import check_range
 from kvnode.auth.errors import AuthRevisionOldError
 from kvnode.base.scheduler import this_scheduler
 from kvnode.base.steps import Steps
-from kvnode.mvcc import stored
-from kvnode.mvcc.revision import Versions, versions_of
 from kvnode.mvcc.view import StoreView
 from kvnode.mvcc.wire import encode_more_and_count, stream_prefix
 from kvnode.pb.rpc_pb2 import RangeRequest
@@ -164,10 +160,8 @@ class _Cursor:
             keys_only=request.keys_only,
         )
         self.remaining_pairs = 0
-        #: The versions that are already looked up but not yet read.  They precede ``_next_request``.
-        self._next_versions = versions_of()
-        #: Whether the last piece had large values, and whether these came from all over the database.
-        self._is_large = self._is_scattered = False
+        #: Whether the last piece had large values.
+        self._is_large = False
 
     def count(self) -> Steps[int]:
         """Return how many keys the range has."""
@@ -177,37 +171,17 @@ class _Cursor:
 
     def piece(self, pairs: int, room_bytes: int) -> Steps[list[bytes]]:
         """Return the next pairs as fields.  Stop after the pair that takes them above ``room_bytes``."""
-        if (
-            self._is_scattered
-            and not self._next_versions
-            and pairs < self.remaining_pairs
-            and not self._member.memory.is_tight
-        ):
-            read = self._begin(min(self.remaining_pairs, stored.records_ahead(self._member.applier.engine)))
-            read.leave_on_disk()
-            self._next_versions = yield from self._advance(read)
-            yield from stored.locate(read.view.check().engine, self._next_versions)
         read = self._begin(min(pairs, self.remaining_pairs), room_bytes)
         if self._is_large:
             # A doubled batch still takes only a millisecond, and a piece that fits one batch isn't copied
             # again.
             read.batch_bytes *= 2
-        if self._next_versions:
-            yield from read.add_found(list(self._next_versions[:pairs]))
-            del self._next_versions[: len(read.stored.versions)]
-        else:
-            yield from self._advance(read)
-        self.remaining_pairs -= len(read.stored.versions)
-        self._is_large = read.pair_bytes >= LARGE_BYTES and not self._next_request.keys_only
-        self._is_scattered = self._is_large and stored.is_scattered(read.stored.versions)
-        return read.fields
-
-    def _advance(self, read: RangeRead) -> Steps[Versions]:
-        """Take the steps of a read, and return the versions that it has found."""
         yield from read.steps()
         assert read.stored.versions, "the range has fewer keys than were counted"
         self._next_request.key = read.last_key + b"\0"
-        return read.stored.versions
+        self.remaining_pairs -= len(read.stored.versions)
+        self._is_large = read.pair_bytes >= LARGE_BYTES and not self._next_request.keys_only
+        return read.fields
 
     def _begin(self, pairs: int, room_bytes: int = sys.maxsize) -> RangeRead:
         """Return a read of the next pairs.  With 0, it only counts."""

@@ -106,8 +106,6 @@ STATE_OPTIONS: Final = LevelDbOptions(
 
 #: A stub also lacks the tag and the length of the value, which take at least this much.
 _FIELD_BYTES: Final = 3
-#: Scanning this many bytes of a table takes less time than a ``get``.
-_SCAN_BYTES_PER_GET: Final = 1000
 #: When values move into LevelDB, a write ends at this many bytes, or after ``PREFETCH_RECORDS`` values.
 _MOVED_BYTES: Final = 256 << 10
 
@@ -338,22 +336,6 @@ class LevelDbEngine(LevelDbView):
             finally:
                 raw.close()
         return found
-
-    def locate(self, keys: list[bytes]) -> None:
-        with suppress(StorageClosedError), self._guard:
-            if keys and self._pays_to_scan(keys[0], keys[-1], len(keys)):
-                records = [b""] * len(keys)
-                self._add_neighbours(keys, records, len(keys) * _SCAN_BYTES_PER_GET, True)
-                for at, record in enumerate(records):
-                    self._values.located.keep(keys[at], record)
-
-    def _pays_to_scan(self, first: bytes, last: bytes, count: int) -> bool:
-        # If the last record is gone, a scan might have to skip all deletion markers of a compaction.
-        if self._stored(last) is None:
-            return False
-        # Revisions don't tell how far apart records are, because those between them may be compacted.
-        size_bytes: int = self._db.approximate_size(first, last)
-        return size_bytes <= count * _SCAN_BYTES_PER_GET
 
     @property
     def located(self) -> ReferenceCache:

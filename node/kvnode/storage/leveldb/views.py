@@ -196,16 +196,12 @@ class LevelDbView:
         """Return the known references, or ``b""``.  A closed snapshot gets none, so that its reads fail."""
         return list(map(self._values.located.records.get, keys, references or repeat(b"")))
 
-    def _add_neighbours(
-        self, keys: list[bytes], records: list[bytes], room_bytes: int, is_dense: bool = False
-    ) -> None:
+    def _add_neighbours(self, keys: list[bytes], records: list[bytes], room_bytes: int) -> None:
         """Fill in the empty records of revisions that lie close together, up to about ``room_bytes``.
 
         A ``get`` searches a table and verifies a whole block for each record.  A scan does that once for all
-        records in the block, and takes a sixth of the time.  ``is_dense`` says that little lies between the
-        records, even if their revisions are far apart.
+        records in the block, and takes a sixth of the time.
         """
-        max_skipped = 4 * _SKIPPED_RECORDS if is_dense else _SKIPPED_RECORDS
         order = [at for at in range(len(keys)) if not records[at]]
         order.sort(key=keys.__getitem__)
         scan: Any = None
@@ -216,7 +212,7 @@ class LevelDbView:
                 target_key = keys[order[at]]
                 run_end_key = keys[order[at + _RUN_RECORDS - 1]]
                 distance = split_revision_key(run_end_key)[0] - split_revision_key(target_key)[0]
-                if is_dense or distance <= _RUN_RECORDS * _SKIPPED_RECORDS:
+                if distance <= _RUN_RECORDS * _SKIPPED_RECORDS:
                     if scan is None:
                         scan = self._iterator(verify_checksums=True, fill_cache=False)
                     scan.seek(target_key)
@@ -232,7 +228,7 @@ class LevelDbView:
                             if at == len(order):
                                 break
                             target_key, skipped = keys[order[at]], 0
-                        if skipped > max_skipped or room_bytes < 0:
+                        if skipped > _SKIPPED_RECORDS or room_bytes < 0:
                             break
                 if at < first + _RUN_RECORDS:
                     at += 4 * _RUN_RECORDS  # The keys here are too scattered for a scan, so skip ahead.

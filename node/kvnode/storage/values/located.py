@@ -15,8 +15,6 @@ __all__ = ["ReferenceCache"]
 _ENTRY_BYTES: Final = 190
 #: Longer references, which have long keys, are not cached.
 _MAX_RECORD_BYTES: Final = 300
-#: The references of Kubernetes' keys are usually shorter than this.
-_USUAL_RECORD_BYTES: Final = 140
 #: Evict up to this many records at once, because finding a dictionary's first item is slow after deletions.
 _DROPPED_RECORDS: Final = 500
 
@@ -29,15 +27,6 @@ class ReferenceCache:
         self.memory_bytes = 0
         #: A member replaces this with the share ``located`` of its memory plan.
         self._limit_bytes = 12 << 20
-
-    @property
-    def capacity(self) -> int:
-        """About how many records fit."""
-        return self._limit_bytes // (_ENTRY_BYTES + _USUAL_RECORD_BYTES)
-
-    def count(self, keys: list[bytes]) -> int:
-        """Return how many of these revisions need no look-up."""
-        return sum(map(self.records.__contains__, keys))
 
     def keep(self, key: bytes, record: bytes) -> None:
         """Remember a current record, if it is a reference."""

@@ -209,10 +209,9 @@ def test_closing_waits_for_the_reads_of_long_answers(tmp_path: Path, monkeypatch
         view.get(b"k")
         view.get_many([b"k"], 100, 1)
         view.sizes([b"k"])
-        engine.locate([b"k"])
         engine.plan_prefetch([b"k"])
         monkeypatch.undo()
-    assert calls == [1] * 5
+    assert calls == [1] * 4
 
 
 def test_looking_up_records_to_delete_makes_leveldb_merge_no_tables(tmp_path: Path) -> None:

@@ -36,6 +36,11 @@ def engine(tmp_path: Path) -> Iterator[LevelDbEngine]:
         yield opened
 
 
+def look_up_each(engine: LevelDbEngine) -> None:
+    for key in KEYS:
+        engine.sizes([key])
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_many_records_are_the_same_as_single_ones(engine: LevelDbEngine, seed: int) -> None:
     chance = random.Random(seed)
@@ -46,7 +51,7 @@ def test_many_records_are_the_same_as_single_ones(engine: LevelDbEngine, seed: i
                 keys.sort()
             view, room_bytes = chance.choice([engine, snapshot]), chance.choice([0, 50_000, NO_LIMIT])
             expected = [engine.get(key) or b"" for key in keys]
-            engine.locate(sorted(chance.sample(KEYS, chance.choice([0, 0, 100]))))
+            engine.sizes(sorted(chance.sample(KEYS, chance.choice([0, 0, 100]))))
             assert view.sizes(keys) == list(map(len, expected))
             while sum(map(len, expected[:-1])) > room_bytes:
                 expected.pop()
@@ -56,7 +61,7 @@ def test_many_records_are_the_same_as_single_ones(engine: LevelDbEngine, seed: i
 def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: LevelDbEngine) -> None:
     key, record = next((key, record) for key in KEYS if len(record := engine.get(key) or b"") > 7000)
     with closing(engine.snapshot()) as older:
-        engine.locate(KEYS)
+        look_up_each(engine)
         assert key in engine.located.records
         batch = engine.batch()
         stub, size = engine.stub(key)
@@ -69,29 +74,18 @@ def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: 
 
 
 def test_a_closed_view_reads_no_located_record(engine: LevelDbEngine) -> None:
-    engine.locate(KEYS)
+    look_up_each(engine)
     for view in engine.snapshot(), engine:
         view.close()
         with pytest.raises(StorageClosedError):
             view.get_many([min(engine.located.records)], NO_LIMIT, 1)
 
 
-def test_a_closed_engine_locates_nothing(engine: LevelDbEngine) -> None:
-    engine.close()
-    engine.locate(KEYS)
-    assert not engine.located.records
-
-
-def test_nothing_is_sought_if_the_last_record_is_gone(engine: LevelDbEngine) -> None:
-    engine.locate([key for key in KEYS if key <= max(MISSING)])
-    assert not engine.located.records
-
-
 def test_later_lists_find_what_an_earlier_one_has_looked_up(engine: LevelDbEngine) -> None:
     large = [key for key in KEYS if len(engine.get(key) or b"") > LARGE_BYTES]
     for key in KEYS:
         engine.get_many([key], NO_LIMIT, 1)
-    assert engine.located.count(KEYS) == len(large)
+    assert sorted(engine.located.records) == large
     with closing(engine.snapshot()) as older:
         batch = engine.batch()
         stub, size = engine.stub(large[0])
@@ -110,12 +104,12 @@ def test_a_list_from_disk_looks_a_record_up_only_once(engine: LevelDbEngine) -> 
 
 
 def test_the_oldest_located_records_make_room(engine: LevelDbEngine) -> None:
-    engine.locate(KEYS)
+    look_up_each(engine)
     located, before = engine.located, list(engine.located.records)
     limit_bytes = located.memory_bytes // 2
     located.resize(limit_bytes)
-    assert (located.count(before[:1]), located.count(before[-1:])) == (0, 1)
-    engine.locate(KEYS)
+    assert (before[0] in located.records, before[-1] in located.records) == (False, True)
+    look_up_each(engine)
     assert 0.8 * limit_bytes < located.memory_bytes <= limit_bytes
     located.resize(0)
     assert (located.records, located.memory_bytes) == ({}, 0)
@@ -130,15 +124,3 @@ def test_a_damaged_value_among_its_neighbours_is_reported(engine: LevelDbEngine)
         opened.write(bytes(100))
     with pytest.raises(StorageCorruptError, match="fails its checksum"):
         engine.get_many(KEYS, NO_LIMIT, len(KEYS))
-
-
-def test_records_are_located_if_compactions_have_left_nothing_between_them(tmp_path: Path) -> None:
-    keys = [revision_key(main * 1000, 0) for main in range(1, 50)]
-    with (
-        closing(WalEngine(tmp_path / "log", create=True)) as log,
-        closing(LevelDbEngine(tmp_path / "state", create=True, log=log)) as engine,
-    ):
-        engine.load([(key, encode_record(key, 2, 2, 1, bytes(LARGE_BYTES), 0)) for key in keys])
-        engine.compact_range()
-        engine.locate(keys[::3])
-        assert sorted(engine.located.records) == keys[::3]

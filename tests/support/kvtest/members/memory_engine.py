@@ -272,9 +272,6 @@ class MemoryEngine(_View):
     def stubs_at(self, keys: list[bytes]) -> list[tuple[bytes, int]]:
         return [self.stub(key) for key in keys]
 
-    def locate(self, keys: list[bytes]) -> None:
-        """Do nothing, because no value is outside its record."""
-
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         yield from ()
 
