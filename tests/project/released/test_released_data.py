@@ -16,7 +16,7 @@ from kvnode.storage.errors import DataDirectoryForeignError
 from kvnode.storage.seal import read_seal
 from kvtest.commands import call_kvctl
 from kvtest.processes import MemberProcess
-from kvtest.released.checkouts import RELEASES, RELEASES_0_1, released_kvnode
+from kvtest.released.checkouts import RELEASE_0_10, RELEASES, RELEASES_0_1, released_kvnode
 from kvtest.released.data import EXPORTS, NAME, connect, contents, extract
 from kvtools.offline import restore_snapshot
 
@@ -74,7 +74,7 @@ def test_a_snapshot_is_restored(member: MemberProcess, tmp_path: Path, release: 
     assert contents(member) == expected
 
 
-@pytest.mark.parametrize("release", RELEASES[RELEASES.index("ef515926") :])
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(RELEASE_0_10) :])
 def test_a_backup_archive_is_restored(member: MemberProcess, tmp_path: Path, release: str) -> None:
     expected = extract(release, tmp_path)
     (tmp_path / "snapshot").unlink()
@@ -86,7 +86,7 @@ def test_a_backup_archive_is_restored(member: MemberProcess, tmp_path: Path, rel
     assert contents(member) == expected
 
 
-@pytest.mark.parametrize("release", RELEASES[RELEASES.index("ef515926") :])
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index(RELEASE_0_10) :])
 def test_exported_keys_are_imported(member: MemberProcess, tmp_path: Path, release: str) -> None:
     last = [found for name, found in extract(release, tmp_path).items() if name.startswith("revision")][-1]
     expected = {b64decode(pair["key"]): b64decode(pair.get("value", "")) for pair in last["kvs"]}
@@ -142,3 +142,22 @@ def test_a_member_of_the_operator_has_its_data_at_the_top(member):
     member.restart()
     assert (member.data_dir / "state-1/CURRENT").exists()
     assert not (member.data_dir / "member").exists()
+
+
+@pytest.mark.outside
+def test_a_directory_with_feature_level_3_opens(member: MemberProcess, tmp_path: Path) -> None:
+    extract("dad3bbbc", tmp_path)
+    new, old = member.command, released_kvnode("dad3bbbc", tmp_path)
+    member.flags |= {"force-new-cluster": "true", "force-new-cluster-time": str(1 << 32)}
+    found = []
+    for command in (old, new):
+        member.command = command
+        member.restart()
+        with connect(member) as call:
+            call.log_in("root")
+            if command == old:
+                assert call("KV/Put", key=b"app/after", value=b"the skip").header.revision > 10**9
+            pairs = call("KV/Range", key=b"\0", range_end=b"\0")
+            found.append((pairs.header.revision, list(pairs.kvs), call("Maintenance/HashKV").hash))
+        assert "kvnode_cluster_feature_level 3" in member.http_get("/metrics")[1]
+    assert found[0] == found[1]

@@ -180,11 +180,13 @@ def release(
 
 
 @pytest.fixture
-def released(release: Release, environment: Environment, tmp_path: Path) -> Iterator[Release]:
-    """The last release, to install in place of the present operator."""
+def released(
+    request: pytest.FixtureRequest, release: Release, environment: Environment, tmp_path: Path
+) -> Iterator[Release]:
+    """The last release, or the one that the parameter names, to install in place of the present operator."""
     if environment.lab is None:
         pytest.skip("only the lab can build the released images")
-    source = unpack(RELEASES[-1], tmp_path)
+    source = unpack(getattr(request, "param", RELEASES[-1]), tmp_path)
     node, operator = (build_image(environment.lab, source, target) for target in ("node", "operator"))
     release.remove()
     yield replace(release, node_image=node, operator_image=operator, chart=source / "charts/kvcluster")

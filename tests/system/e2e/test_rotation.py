@@ -17,11 +17,10 @@ from kvtest.e2e.kubernetes import JsonObject, Kubernetes, eventually, run
 from kvtest.e2e.pods import restricted_pod
 from kvtest.e2e.release import Release, build_image
 from kvtest.helm import guide_blocks
-from kvtest.released.checkouts import unpack
+from kvtest.released.checkouts import RELEASE_0_10, unpack
 
 pytestmark = [pytest.mark.nightly, pytest.mark.alone, pytest.mark.timeout(1800)]
 
-RELEASE_0_10 = "ef515926"
 TEAM = Kubernetes(namespace="billing")
 
 SERVICE = """

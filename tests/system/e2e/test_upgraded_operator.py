@@ -1,4 +1,4 @@
-"""An upgrade of the last release's operator restarts no member. Nor does a rollback."""
+"""An upgrade of a released operator restarts no member. Nor does a rollback."""
 
 from pathlib import Path
 from unittest.mock import ANY
@@ -10,7 +10,7 @@ from kvtest.e2e.kubernetes import CommandFailedError, eventually, run
 from kvtest.e2e.production import install_production, plugin_in
 from kvtest.e2e.release import Release
 from kvtest.e2e.restores import ask_for_restore, create_backed_up, value_in
-from kvtest.released.checkouts import RELEASES
+from kvtest.released.checkouts import RELEASE_0_10, RELEASES
 from kvtools.stores import Key
 
 pytestmark = [pytest.mark.nightly, pytest.mark.alone]
@@ -58,6 +58,12 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
         standby.wait_settled(1, 180)
         eventually("backups work", lambda: main.condition("BackupReady").get("status") == "True", 240)
 
+    def edit_both(**spec: object) -> None:
+        """Only the operator that runs now can report this generation as settled."""
+        for cluster in (main, standby):
+            kubernetes.patch("kvcluster", cluster.name, {"spec": spec})
+        wait_for_all()
+
     with own_namespace(NAMESPACE, bucket) as kubernetes:
         released.install(only_here := f"watchNamespaces={{{NAMESPACE}}}")
         kubernetes.kubectl("create", "secret", "generic", "key", f"--from-literal=key={Key.generate().text}")
@@ -77,18 +83,21 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
         before, (user, secret) = processes(), user_and_secret()
         with timeline.step(f"helm upgrade from {RELEASES[-1]}") as notes:
             release.upgrade(only_here)
-            # The released operator never sees this generation, so only the new one can report it as settled.
-            for cluster in (main, standby):
-                kubernetes.patch("kvcluster", cluster.name, {"spec": {"progressDeadlineSeconds": 601}})
-            wait_for_all()
+            edit_both(progressDeadlineSeconds=601)
             found = application.check(notes)
         assert processes() == before
         user["metadata"]["resourceVersion"] = secret["metadata"]["resourceVersion"] = ANY
         secret["data"] |= {"KVCLUSTER_HOST": ANY, "KVCLUSTER_PORT": ANY}
         assert (found["failed"], user_and_secret()) == (0, [user, secret])
+        with timeline.step("helm rollback") as notes:
+            release.roll_back()
+            edit_both(progressDeadlineSeconds=602)
+            assert application.check(notes)["failed"] == 0
+        assert processes() == before
 
 
 @pytest.mark.timeout(2400)
+@pytest.mark.parametrize("released", [RELEASE_0_10], indirect=True)
 def test_production_and_old_names_go_up_and_back(
     release: Release, released: Release, bucket, timeline, tmp_path
 ):
@@ -127,7 +136,7 @@ def test_production_and_old_names_go_up_and_back(
         application.start()
         before, spec = processes(), prod.resource()["spec"]
 
-        with timeline.step(f"helm upgrade from {RELEASES[-1]}") as notes:
+        with timeline.step(f"helm upgrade from {RELEASE_0_10}") as notes:
             release.upgrade(only_here)
             eventually("the names are new", lambda: "tls" not in old.resource()["spec"], 120)
             assert prod.resource()["spec"] == spec
@@ -157,6 +166,7 @@ def test_production_and_old_names_go_up_and_back(
 
 
 @pytest.mark.timeout(2400)
+@pytest.mark.parametrize("released", [RELEASE_0_10], indirect=True)
 def test_an_open_cluster_stays_open_until_its_owner_secures_it(
     release: Release, released: Release, bucket, timeline
 ):
@@ -168,7 +178,7 @@ def test_an_open_cluster_stays_open_until_its_owner_secures_it(
         cluster.wait_settled(3, 360)
         anonymous = Application(kubernetes, released.node_image, endpoint=cluster.endpoint)
         anonymous.start()
-        with timeline.step(f"an open cluster of {RELEASES[-1]} is upgraded") as notes:
+        with timeline.step(f"an open cluster of {RELEASE_0_10} is upgraded") as notes:
             release.upgrade(only_here)
             eventually("it warns", lambda: cluster.condition("Ready")["reason"] == "Open", 120)
             kubernetes.patch(

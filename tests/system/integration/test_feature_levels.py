@@ -11,7 +11,7 @@ from kvclient.aio import Client
 from kvnode import __version__
 from kvoperator.clients.member import MemberClient
 from kvtest.processes import ClusterProcesses, MemberProcess
-from kvtest.released.checkouts import RELEASES, released_kvnode
+from kvtest.released.checkouts import RELEASE_0_10, released_kvnode
 from kvtest.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.costly
@@ -65,7 +65,7 @@ def run_as(member: MemberProcess, command: tuple[str, ...]) -> None:
 def test_a_new_command_is_refused_until_all_members_are_upgraded(
     cluster: Callable[..., ClusterProcesses], tmp_path: Path
 ) -> None:
-    old = released_kvnode(RELEASES[-1], tmp_path)
+    old = released_kvnode(RELEASE_0_10, tmp_path)
     trio = cluster(3, command=old)
     first, second, third = trio
 
@@ -118,7 +118,7 @@ async def test_an_old_member_that_joins_later_gets_no_entries(
     leader = members[0]
     assert await compact(leader) == "done"
     late = members.new_member()
-    late.command = released_kvnode(RELEASES[-1], tmp_path)
+    late.command = released_kvnode(RELEASE_0_10, tmp_path)
     async with Client(leader.client_url, timeout_s=DEADLINE_S) as client:
         await client.cluster.add_member([late.peer_url], is_learner=True)
     late.start()

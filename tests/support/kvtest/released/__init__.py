@@ -2,6 +2,8 @@
 
 #: Both call themselves 0.1.0. They have no feature levels, no readers and no following.
 RELEASES_0_1 = ("d518baa", "a700486")
+#: The oldest release from which one upgrades directly. Its highest feature level is 2.
+RELEASE_0_10 = "ef515926"
 #: The oldest first.
 RELEASES = (
     *RELEASES_0_1,
@@ -13,5 +15,6 @@ RELEASES = (
     "72ed195a",
     "623c1e8b",
     "7a40b041",
-    "ef515926",
+    RELEASE_0_10,
+    "dad3bbbc",
 )

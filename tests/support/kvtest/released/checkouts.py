@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 from kvtest.documents import ROOT
-from kvtest.released import RELEASES, RELEASES_0_1
+from kvtest.released import RELEASE_0_10, RELEASES, RELEASES_0_1
 
-__all__ = ["RELEASES", "RELEASES_0_1", "released_kvnode", "unpack"]
+__all__ = ["RELEASES", "RELEASES_0_1", "RELEASE_0_10", "released_kvnode", "unpack"]
 
 
 def unpack(release: str, directory: Path) -> Path:

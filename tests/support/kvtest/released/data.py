@@ -163,7 +163,7 @@ def _make(release: str, scratch: Path) -> None:
     (scratch / "contents.json").write_text(json.dumps(contents(member), indent=1))
     subprocess.run([*kvctl, "snapshot", "save", scratch / "snapshot"], check=True)
     for name, options in EXPORTS.items():
-        subprocess.run([*kvctl, "export", *options, scratch / name], check=True)
+        subprocess.run([*kvctl, "export", "--include-leased", *options, scratch / name], check=True)
     member.kill()
     # As after a power failure, only the Raft log has the last writes.
     assert unsynced.stat().st_size > synced_bytes
