@@ -65,7 +65,7 @@ COLUMNS = {
         "renewal_cpu_us",
         "memory_mib",
     ),
-    "listed objects of 5 kB, etcd 3.7": (
+    "listed objects of 5 kB": (
         "pages_ms",
         "one_answer_ms",
         "stream_ms",
@@ -78,7 +78,7 @@ COLUMNS = {
         "shuffled_one_answer_cpu_us_per_key",
         "shuffled_stream_cpu_us_per_key",
     ),
-    "listed keys, etcd 3.7": ("us_per_key", "cpu_us_per_key"),
+    "listed keys": ("us_per_key", "cpu_us_per_key"),
     "pods": ("create_per_s", "list_s", "uncached_list_s", "restart_s", "api_server_restart_s", "memory_mib"),
     "seconds of puts of 1 kB": _STEADY,
     "seconds of renewals": _STEADY,

@@ -51,6 +51,8 @@ ROWS = {
     "txn mixed, 100 clients": f"--conns=10 --clients=100 {_TXN_MIXED} --total=12000",
     "lease keep-alive, 100 clients": "--conns=10 --clients=100 lease-keepalive --total=20000",
 }
+#: With a password, the Go client logs in again for each of these requests. So the row would time bcrypt.
+OPEN_ROWS = {"lease keep-alive, 100 clients"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -275,7 +277,7 @@ def main() -> None:
         chosen = {
             name: scaled(arguments, given.scale)
             for name, arguments in ROWS.items()
-            if re.search(given.rows, name)
+            if re.search(given.rows, name) and not (is_tls and name in OPEN_ROWS)
         }
         parts.append(Part(is_tls=is_tls, rows=chosen))
     for number in range(given.rounds):
