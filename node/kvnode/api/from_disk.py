@@ -18,13 +18,13 @@ from kvnode.base.scheduler import Priority, this_scheduler
 from kvnode.base.steps import Steps
 from kvnode.mvcc.errors import CompactedError
 from kvnode.mvcc.event_list import EventList
+from kvnode.mvcc.store import Store
 from kvnode.mvcc.stored import Records, StoredEvents, StoredPairs
 from kvnode.pb.rpc_pb2 import WatchResponse
 from kvnode.server.memory.client_budget import Account
 from kvnode.server.memory.limit import MemoryBusyError
 from kvnode.server.unexpected import refusal_for
 from kvnode.status import StatusCode
-from kvnode.storage.engine import Engine
 from kvnode.storage.errors import StorageClosedError
 
 __all__ = ["FRAGMENT", "FromDisk", "Part", "QueuedEvents", "counted", "measured"]
@@ -57,20 +57,20 @@ class QueuedEvents:
     For ``QUEUED_S``, their records stay readable even if they are compacted.
     """
 
-    def __init__(self, engine: Engine, versions: EventList, fragment_bytes: int) -> None:
+    def __init__(self, store: Store, versions: EventList, fragment_bytes: int) -> None:
         self.versions = versions
         #: The largest size of a fragment; 0 if the watch doesn't allow fragments.
         self.fragment_bytes = fragment_bytes
-        self._records: Records | None = Records(engine)
+        self._records: Records | None = Records(store)
         self._timer = asyncio.get_running_loop().call_later(QUEUED_S, self.close)
 
-    def take_records(self, engine: Engine) -> Records:
+    def take_records(self, store: Store) -> Records:
         """Return the pinned records.  If they have expired or the engine was replaced, pin them again."""
         records = None
-        if self._records is not None and self._records.engine is engine:
+        if self._records is not None and self._records.engine is store.engine:
             records, self._records = self._records, None
         self.close()
-        return records or Records(engine)
+        return records or Records(store)
 
     def close(self) -> None:
         self._timer.cancel()
@@ -92,7 +92,7 @@ class FromDisk:
 
     def records(self) -> Records:
         """Pin the current records, so that they stay readable even if they are compacted."""
-        return Records(self._member.applier.engine)
+        return Records(self._member.applier.store)
 
     def reply(
         self, call: UnaryCall, parts: Steps[list[Part]], records: Records, held_bytes: int, revision: int = 0
@@ -148,7 +148,7 @@ class FromDisk:
         """
         events = StoredEvents(queued.versions)
         fragment_bytes = queued.fragment_bytes
-        with closing(queued.take_records(self._member.applier.engine)) as records:
+        with closing(queued.take_records(self._member.applier.store)) as records:
             async with (
                 _stall_timeout() as timer,
                 aclosing(self._pieces([events], records, timer, fragment_bytes or PIECE_BYTES)) as pieces,

@@ -110,6 +110,11 @@ class RecordCache:
     def get_many(self, versions: list[int]) -> list[bytes]:
         return [self.get(packed) for packed in versions]
 
+    def live(self, packed: int) -> bytes:
+        """Return the stored form of a live key's current record, or ``b""``.  No compaction can delete it."""
+        busy = self._busy_keys.get(_cache_key(packed))
+        return self.current.get(packed) if busy is None else busy.stored
+
     def add(self, packed: int, cached: bytes) -> None:
         """Cache a record that was read, or copied from a snapshot."""
         self._clock_bytes += len(cached)

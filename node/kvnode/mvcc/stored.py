@@ -18,7 +18,7 @@ from kvnode.mvcc.records import encode_deletion, encode_event, key_of_record, pa
 from kvnode.mvcc.revision import MAIN_SHIFT, is_tombstone, key_of, keys_of, versions_of
 from kvnode.mvcc.store import Store
 from kvnode.mvcc.wire import encode_repeated, repeated_size
-from kvnode.storage.engine import PREFETCH_RECORDS, Engine, Prefetch
+from kvnode.storage.engine import PREFETCH_RECORDS, Prefetch
 from kvnode.storage.values.references import Record
 
 __all__ = ["BatchReader", "Records", "StoredEvents", "StoredPairs", "is_scattered"]
@@ -41,9 +41,10 @@ def is_scattered(versions: Sequence[int]) -> bool:
 class Records:
     """A snapshot of a store's records.  Later compactions don't affect it until ``close``."""
 
-    def __init__(self, engine: Engine) -> None:
-        self.engine = engine
-        self._view = engine.snapshot()
+    def __init__(self, store: Store) -> None:
+        self.engine = store.engine
+        self._cache = store.cache
+        self._view = store.engine.snapshot()
 
     def close(self) -> None:
         self._view.close()
@@ -76,14 +77,25 @@ class Records:
         return self.sizes([packed])[0]
 
     def sizes(self, versions: Sequence[int]) -> list[int]:
-        return self._view.sizes(keys_of(list(versions)))
+        chunk = list(versions)
+        return self._view.sizes(keys_of(chunk), self._known(chunk))
 
     def records(self, versions: list[int], room_bytes: int, blocking_reads: int) -> list[Record]:
         """Like ``Store.records``; raise ``CompactedError`` if a record is not in the snapshot."""
-        records = self._view.get_many(keys_of(versions), room_bytes, blocking_reads)
+        records = self._view.get_many(keys_of(versions), room_bytes, blocking_reads, self._known(versions))
         if not all(records):
             raise CompactedError
         return records
+
+    def _known(self, versions: list[int]) -> list[bytes]:
+        """Return the cached records, or ``b""``.  A reference is out of date if its value has moved."""
+        moved_revision = self.engine.moved_revision
+        known: list[bytes] = []
+        for packed in versions:
+            stored = self._cache.live(packed)
+            is_stale = len(stored) > 0 and stored[0] == 0 and packed >> MAIN_SHIFT <= moved_revision
+            known.append(b"" if is_stale else stored)
+        return known
 
 
 class BatchReader:

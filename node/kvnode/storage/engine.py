@@ -24,7 +24,6 @@ from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 from kvnode.base.steps import Steps
-from kvnode.storage.values.located import ReferenceCache
 from kvnode.storage.values.references import Record
 from kvnode.storage.values.types import PREFETCH_RECORDS, Prefetch
 
@@ -106,7 +105,7 @@ class RevisionsView(ReadView, Protocol):
         """Like ``get``, but return ``b""`` if the kernel has not cached the record's large value."""
 
     def get_many(
-        self, keys: list[bytes], room_bytes: int, blocking_reads: int, references: list[bytes] | None = None
+        self, keys: list[bytes], room_bytes: int, blocking_reads: int, known: list[bytes] | None = None
     ) -> list[Record]:
         """Return the records for a leading part of ``keys``, in order; ``b""`` for a missing record.
 
@@ -114,14 +113,14 @@ class RevisionsView(ReadView, Protocol):
         records may block on the disk.  After those, the result ends before the first record whose large value
         is not in the page cache.
 
-        A caller that already has the keys' references from ``put_value`` can pass them as ``references``,
-        with ``b""`` for an unknown reference.  That saves the database look-ups.
+        A caller that has records in their stored form passes them as ``known``, with ``b""`` for the others.
+        That saves the database look-ups.
         """
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
         """Return a prefetch for the large values of the first keys."""
 
-    def sizes(self, keys: list[bytes]) -> list[int]:
+    def sizes(self, keys: list[bytes], known: list[bytes] | None = None) -> list[int]:
         """Return the sizes of these revisions' records without reading large values; 0 for a missing one."""
 
 
@@ -188,10 +187,6 @@ class Engine(RevisionsView, Protocol):
 
         Sorted keys are the fastest.  A key without a record can take long.
         """
-
-    @property
-    def located(self) -> ReferenceCache:
-        """The cache of the references that earlier lists have looked up."""
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         """Read up to this much into the kernel's cache: first the records, then the newest large values."""

@@ -4,6 +4,7 @@ import gc
 import random
 import tracemalloc
 from array import array
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,12 +16,14 @@ from kvnode.base.steps import finish
 from kvnode.mvcc import journal
 from kvnode.mvcc.filling import fill_cache
 from kvnode.mvcc.record_cache import MAX_BYTES, RecordCache
-from kvnode.mvcc.revision import pack
+from kvnode.mvcc.revision import MAIN_SHIFT, pack
+from kvnode.mvcc.stored import Records
 from kvnode.mvcc.watch import WatchHub, WatchSpec
 from kvnode.pb import rpc_pb2 as rpc
 from kvnode.pb.history_records_pb2 import LeaderStamp
 from kvnode.read.range_read import execute_range
 from kvnode.storage.keyspace import REVISION_PREFIX, is_stamp_key, log_entry_key
+from kvnode.storage.values.references import joined
 from kvtest.members.disk_state import Member
 from kvtest.members.memory_engine import MemoryEngine
 from kvtest.members.state_machine import Raw, StateMachine
@@ -70,7 +73,10 @@ class Twin:
 
     def read(self, key: bytes) -> list:
         requests = (rpc.RangeRequest(key=key), rpc.RangeRequest(**ALL))
-        return [execute_range(self.store, request) for request in requests]
+        versions = list(filter(None, map(self.store.index.latest, KEYS)))
+        with closing(Records(self.store)) as pinned:
+            from_disk = pinned.sizes(versions), list(map(joined, pinned.records(versions, 2**40, len(KEYS))))
+        return [from_disk, *(execute_range(self.store, request) for request in requests)]
 
     def stored(self) -> tuple:
         return list(self.member.state.iterate()), self.store.retained_bytes
@@ -140,6 +146,27 @@ def test_members_with_different_caches_do_the_same(tmp_path: Path, monkeypatch, 
     assert [twin.store.cache.current.memory_bytes > 0 for twin in twins[:2]] == [False, True]
     for twin in twins:
         twin.member.close()
+
+
+@pytest.mark.parametrize("cache_bytes", [0, MAX_BYTES])
+def test_no_read_follows_a_cached_reference_to_a_value_that_has_moved(
+    tmp_path: Path, cache_bytes: int
+) -> None:
+    source, twin = StateMachine(), Twin(tmp_path / "member", cache_bytes, MAX_BYTES)
+    with closing(twin.member):
+        for key in KEYS * 2:
+            twin.feed(source.entry(rpc.PutRequest(key=key, value=key * 250)))
+            for _ in range(10):
+                twin.feed(source.entry(rpc.PutRequest(key=b"garbage", value=bytes(6000))))
+        twin.feed(entry := source.entry(rpc.CompactionRequest(revision=twin.store.current_revision)))
+        while twin.store.compact_step(100):
+            pass
+        before = twin.read(KEYS[5])
+        twin.member.compact_log(entry.index)
+        while finish(twin.member.state.free_space(values_only=True)):
+            pass
+        assert twin.member.state.moved_revision >= twin.store.index.latest(KEYS[5]) >> MAIN_SHIFT
+        assert twin.read(KEYS[5]) == before
 
 
 @pytest.mark.sources

@@ -243,7 +243,7 @@ class _WatchStream:
                 batch = batch.left_on_disk()
             if batch.versions is not None:
                 fragment_bytes = self._fragment_bytes if watch.allows_fragments else 0
-                on_disk = QueuedEvents(self._member.applier.engine, batch.versions, fragment_bytes)
+                on_disk = QueuedEvents(self._member.applier.store, batch.versions, fragment_bytes)
                 self._enqueue(_Response(head, b"", on_disk))
                 return True
             if not watch.allows_fragments or size_bytes <= self._fragment_bytes or count == 1:

@@ -45,8 +45,8 @@ class Plan(NamedTuple):
     #: LevelDB's block cache.  LevelDB reads uncompressed blocks straight from its memory-mapped tables,
     #: without caching them.  We don't use compression, so this cache can be small.
     block_cache: int
-    #: The cache of where large values are in their files (``storage.values.located``).
-    located: int
+    #: The current records may use this besides what the data leaves, so a full store still has some.
+    records: int
     #: Reserved for clients, who may also borrow what the data doesn't need.
     clients: int
     #: When ``data`` is full, clients that write little can still add data from this reserve.  Until then, the
@@ -124,7 +124,7 @@ def plan_for(limit_bytes: int, inherited_bytes: int = 0) -> Plan:
         kernel=margin + min(2 * margin, 32 * _MIB) + inherited_bytes // _PAGES_PER_TABLE,
         buffers=_BUFFERS * min(part, 8 * _MIB),
         block_cache=caches // 8,
-        located=caches - caches // 8,
+        records=caches - caches // 8,
         clients=5 * margin,
         spare=2 * margin,
         data=8 * part,  # the minimum, even if that leaves too little for the program

@@ -52,7 +52,6 @@ from kvnode.storage.leveldb.sync import LogSyncer
 from kvnode.storage.leveldb.views import CallGuard, LevelDbSnapshot, LevelDbView
 from kvnode.storage.seal import discard_unsealed, read_seal
 from kvnode.storage.values.files import SegmentedLog, ValueFile, ValueFiles, counted_bytes
-from kvnode.storage.values.located import ReferenceCache
 from kvnode.storage.values.page_cache import warm
 from kvnode.storage.values.references import is_reference, without_value
 from kvnode.storage.values.space import (
@@ -125,7 +124,6 @@ class LevelDbBatch:
         "deleted_from",
         "garbage_bytes",
         "raw",
-        "released",
     )
 
     def __init__(self, raw: Any, values: ValueFiles) -> None:
@@ -136,8 +134,6 @@ class LevelDbBatch:
         self.begin_entry = values.begin_entry
         #: The files with values whose references this batch deletes.
         self.deleted_from: set[ValueFile] = set()
-        #: The keys of these references.
-        self.released: list[bytes] = []
         #: The size of the records that this batch deletes, by bucket; see ``garbage``.
         self.garbage_bytes: dict[int, int] = {}
         self._count = 0
@@ -167,7 +163,6 @@ class LevelDbBatch:
 
     def release_value(self, key: bytes, size: int) -> None:
         """Count the value of ``key`` as dead in its file, because the record no longer refers to it."""
-        self.released.append(key)
         file = self._values.file_of(key)
         if file is not None:
             self.deleted_from.add(file)
@@ -270,7 +265,6 @@ class LevelDbEngine(LevelDbView):
                 self._failure = text_of(error)
                 raise storage_error(self.path, error) from error
         if batch.deleted_from or batch.garbage_bytes:
-            self._values.located.forget(batch.released)
             self._garbage_bytes.update(batch.garbage_bytes)
             self._last_deletion = self._values.record_deletions(batch.deleted_from)
         if sync:
@@ -336,10 +330,6 @@ class LevelDbEngine(LevelDbView):
             finally:
                 raw.close()
         return found
-
-    @property
-    def located(self) -> ReferenceCache:
-        return self._values.located
 
     def warm_cache(self, room_bytes: int) -> Steps[None]:
         tables = sorted(map(str, Path(self.path).glob("*.ldb")), reverse=True)

@@ -13,7 +13,7 @@ value, which the reads in this module resolve.
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import islice, repeat
+from itertools import islice
 from typing import Any, Final, NoReturn
 
 from kvnode.storage.errors import (
@@ -132,11 +132,11 @@ class LevelDbView:
         return record
 
     def get_many(
-        self, keys: list[bytes], room_bytes: int, blocking_reads: int, references: list[bytes] | None = None
+        self, keys: list[bytes], room_bytes: int, blocking_reads: int, known: list[bytes] | None = None
     ) -> list[Record]:
         """See ``RevisionsView``."""
         with self._guard:
-            return self._get_many(keys, self._cached_references(keys, references), room_bytes, blocking_reads)
+            return self._get_many(keys, known or [b""] * len(keys), room_bytes, blocking_reads)
 
     def _get_many(
         self, keys: list[bytes], known: list[bytes], room_bytes: int, blocking_reads: int
@@ -144,13 +144,9 @@ class LevelDbView:
         self._add_neighbours(keys, known, room_bytes)
         records: list[Record] = []
         large: list[SplitRecord] = []
-        is_current = self._values.is_current(self._pin)
         for at in range(len(keys)):
-            key, stored = keys[at], known[at]
-            if not stored:
-                stored = self._stored(key) or b""
-                if is_current:
-                    self._values.located.keep(key, stored)
+            key = keys[at]
+            stored = known[at] or self._stored(key) or b""
             if is_reference(key, stored):
                 split = SplitRecord(stored)
                 large.append(split)
@@ -176,25 +172,17 @@ class LevelDbView:
             stored = [(key, self._stored(key) or b"") for key in islice(keys, PREFETCH_RECORDS)]
         return self._values.plan_prefetch([record for key, record in stored if is_reference(key, record)])
 
-    def sizes(self, keys: list[bytes]) -> list[int]:
+    def sizes(self, keys: list[bytes], known: list[bytes] | None = None) -> list[int]:
         """See ``RevisionsView``."""
-        records = self._cached_references(keys)
+        records = known or [b""] * len(keys)
         sizes: list[int] = []
         with self._guard:
             self._add_neighbours(keys, records, _CHUNK_BYTES)
-            is_current = self._values.is_current(self._pin)
             for at in range(len(keys)):
-                key, record = keys[at], records[at]
-                if not record:
-                    record = self._stored(key) or b""
-                    if is_current:  # the range request will read it next
-                        self._values.located.keep(key, record)
+                key = keys[at]
+                record = records[at] or self._stored(key) or b""
                 sizes.append(whole_size(record) if is_reference(key, record) else len(record))
         return sizes
-
-    def _cached_references(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
-        """Return the known references, or ``b""``.  A closed snapshot gets none, so that its reads fail."""
-        return list(map(self._values.located.records.get, keys, references or repeat(b"")))
 
     def _add_neighbours(self, keys: list[bytes], records: list[bytes], room_bytes: int) -> None:
         """Fill in the empty records of revisions that lie close together, up to about ``room_bytes``.
@@ -388,8 +376,12 @@ class LevelDbSnapshot(LevelDbView):
         with self._guard:
             return super().get_cached(key)
 
-    def _cached_references(self, keys: list[bytes], references: list[bytes] | None = None) -> list[bytes]:
-        return [b""] * len(keys) if self._snapshot is None else super()._cached_references(keys, references)
+    def get_many(
+        self, keys: list[bytes], room_bytes: int, blocking_reads: int, known: list[bytes] | None = None
+    ) -> list[Record]:
+        if self._snapshot is None:  # a known reference would open its file again
+            _refuse(self.path)
+        return super().get_many(keys, room_bytes, blocking_reads, known)
 
     def stored_from(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the records from a key on, with references in place of large values."""

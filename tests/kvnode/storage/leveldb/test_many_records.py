@@ -36,14 +36,14 @@ def engine(tmp_path: Path) -> Iterator[LevelDbEngine]:
         yield opened
 
 
-def look_up_each(engine: LevelDbEngine) -> None:
-    for key in KEYS:
-        engine.sizes([key])
+def stored_records(engine: LevelDbEngine) -> dict[bytes, bytes]:
+    with closing(engine.snapshot()) as snapshot:
+        return dict(snapshot.stored_from(b""))
 
 
 @pytest.mark.parametrize("seed", range(2))
 def test_many_records_are_the_same_as_single_ones(engine: LevelDbEngine, seed: int) -> None:
-    chance = random.Random(seed)
+    chance, stored = random.Random(seed), stored_records(engine)
     with closing(engine.snapshot()) as snapshot:
         for _ in range(50):
             keys = chance.sample(KEYS, chance.choice([0, 1, 5, 30, 100, len(KEYS)]))
@@ -51,18 +51,17 @@ def test_many_records_are_the_same_as_single_ones(engine: LevelDbEngine, seed: i
                 keys.sort()
             view, room_bytes = chance.choice([engine, snapshot]), chance.choice([0, 50_000, NO_LIMIT])
             expected = [engine.get(key) or b"" for key in keys]
-            engine.sizes(sorted(chance.sample(KEYS, chance.choice([0, 0, 100]))))
-            assert view.sizes(keys) == list(map(len, expected))
+            share = chance.choice([0, 0.5, 1])
+            known = [stored.get(key, b"") if chance.random() < share else b"" for key in keys]
+            assert view.sizes(keys, list(known)) == list(map(len, expected))
             while sum(map(len, expected[:-1])) > room_bytes:
                 expected.pop()
-            assert list(map(joined, view.get_many(keys, room_bytes, len(keys)))) == expected
+            assert list(map(joined, view.get_many(keys, room_bytes, len(keys), known))) == expected
 
 
-def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: LevelDbEngine) -> None:
+def test_a_record_that_is_deleted_stays_only_in_older_snapshots(engine: LevelDbEngine) -> None:
     key, record = next((key, record) for key in KEYS if len(record := engine.get(key) or b"") > 7000)
     with closing(engine.snapshot()) as older:
-        look_up_each(engine)
-        assert key in engine.located.records
         batch = engine.batch()
         stub, size = engine.stub(key)
         batch.delete_record(key, 2, len(stub), size)
@@ -73,46 +72,13 @@ def test_a_located_record_that_is_deleted_stays_only_in_older_snapshots(engine: 
                 assert list(map(joined, view.get_many([key], NO_LIMIT, 1))) == [expected]
 
 
-def test_a_closed_view_reads_no_located_record(engine: LevelDbEngine) -> None:
-    look_up_each(engine)
+def test_a_closed_view_reads_no_known_reference(engine: LevelDbEngine) -> None:
+    key = next(key for key in KEYS if len(engine.get(key) or b"") > 7000)
+    reference = stored_records(engine)[key]
     for view in engine.snapshot(), engine:
         view.close()
         with pytest.raises(StorageClosedError):
-            view.get_many([min(engine.located.records)], NO_LIMIT, 1)
-
-
-def test_later_lists_find_what_an_earlier_one_has_looked_up(engine: LevelDbEngine) -> None:
-    large = [key for key in KEYS if len(engine.get(key) or b"") > LARGE_BYTES]
-    for key in KEYS:
-        engine.get_many([key], NO_LIMIT, 1)
-    assert sorted(engine.located.records) == large
-    with closing(engine.snapshot()) as older:
-        batch = engine.batch()
-        stub, size = engine.stub(large[0])
-        batch.delete_record(large[0], 2, len(stub), size)
-        engine.write(batch)
-        assert all(older.get_many(large, NO_LIMIT, len(large)))
-    assert sorted(engine.located.records) == large[1:]
-
-
-def test_a_list_from_disk_looks_a_record_up_only_once(engine: LevelDbEngine) -> None:
-    large = [key for key in KEYS if len(engine.get(key) or b"") > LARGE_BYTES]
-    with closing(engine.snapshot()) as view:
-        for key in KEYS:
-            view.sizes([key])
-    assert sorted(engine.located.records) == large
-
-
-def test_the_oldest_located_records_make_room(engine: LevelDbEngine) -> None:
-    look_up_each(engine)
-    located, before = engine.located, list(engine.located.records)
-    limit_bytes = located.memory_bytes // 2
-    located.resize(limit_bytes)
-    assert (before[0] in located.records, before[-1] in located.records) == (False, True)
-    look_up_each(engine)
-    assert 0.8 * limit_bytes < located.memory_bytes <= limit_bytes
-    located.resize(0)
-    assert (located.records, located.memory_bytes) == ({}, 0)
+            view.get_many([key], NO_LIMIT, 1, [reference])
 
 
 def test_a_damaged_value_among_its_neighbours_is_reported(engine: LevelDbEngine) -> None:

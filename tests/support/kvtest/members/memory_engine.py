@@ -11,7 +11,6 @@ from typing import Final
 
 from kvnode.base.steps import Step, Steps
 from kvnode.storage.errors import StorageClosedError, StorageError, StorageFullError
-from kvnode.storage.values.located import ReferenceCache
 from kvnode.storage.values.references import Record
 from sortedcontainers import SortedDict
 
@@ -117,7 +116,7 @@ class _View:
         return record if record is None or self.is_cached(key) else b""
 
     def get_many(
-        self, keys: list[bytes], room_bytes: int, blocking_reads: int, references: list[bytes] | None = None
+        self, keys: list[bytes], room_bytes: int, blocking_reads: int, known: list[bytes] | None = None
     ) -> list[Record]:
         """Treat some records as if the kernel never kept them, so that all tests of lists meet that case."""
         records: list[Record] = []
@@ -131,7 +130,7 @@ class _View:
     def plan_prefetch(self, keys: Iterable[bytes]) -> Step:
         return lambda: None
 
-    def sizes(self, keys: list[bytes]) -> list[int]:
+    def sizes(self, keys: list[bytes], known: list[bytes] | None = None) -> list[int]:
         return [len(self.get(key) or b"") for key in keys]
 
     def iterate(
@@ -185,12 +184,11 @@ class MemoryEngine(_View):
         path: A name for error messages.
     """
 
-    __slots__ = ("_durable", "_failure", "_unsynced", "faults", "located")
+    __slots__ = ("_durable", "_failure", "_unsynced", "faults")
 
     def __init__(self, path: str = "memory") -> None:
         super().__init__(path, _Version(SortedDict()))
         self.faults = Faults()
-        self.located = ReferenceCache()
         self._durable: dict[bytes, bytes] = {}
         #: Batches written since the last sync, oldest first.
         self._unsynced: list[list[_Operation]] = []
