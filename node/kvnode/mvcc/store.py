@@ -178,7 +178,7 @@ class Store:
         """Like ``scanned_record``, given the cache's entry for the version, which must not be compacted."""
         if _is_full_record(cached):
             return cached
-        if cached and not self._may_have_moved(packed):
+        if cached and not self.engine.has_moved(cached):
             return self.engine.with_value(cached, may_wait)
         record = self.engine.get(key_of(packed)) if may_wait else self.engine.get_cached(key_of(packed))
         if record is None:
@@ -186,10 +186,6 @@ class Store:
                 "state database", f"revision {packed >> MAIN_SHIFT} is missing from the records"
             )
         return record
-
-    def _may_have_moved(self, packed: int) -> bool:
-        """Whether a cached reference to this version's value may be out of date."""
-        return packed >> MAIN_SHIFT <= self.engine.moved_revision
 
     def prefetch(self, versions: Iterable[int]) -> Prefetch:
         """Return a function, to be run in a thread, that loads the leading records into the page cache."""
@@ -221,7 +217,7 @@ class Store:
         for at, cached in enumerate(cache_entries):
             if not _is_full_record(cached):
                 missing.append(versions[at])
-                references.append(cached if cached and not self._may_have_moved(versions[at]) else b"")
+                references.append(cached)
         from_engine = (
             self.engine.get_many(keys_of(missing), room_bytes, blocking_reads, references) if missing else []
         )

@@ -88,14 +88,7 @@ class Records:
         return records
 
     def _known(self, versions: list[int]) -> list[bytes]:
-        """Return the cached records, or ``b""``.  A reference is out of date if its value has moved."""
-        moved_revision = self.engine.moved_revision
-        known: list[bytes] = []
-        for packed in versions:
-            stored = self._cache.live(packed)
-            is_stale = len(stored) > 0 and stored[0] == 0 and packed >> MAIN_SHIFT <= moved_revision
-            known.append(b"" if is_stale else stored)
-        return known
+        return [self._cache.live(packed) for packed in versions]
 
 
 class BatchReader:

@@ -114,7 +114,7 @@ class RevisionsView(ReadView, Protocol):
         is not in the page cache.
 
         A caller that has records in their stored form passes them as ``known``, with ``b""`` for the others.
-        That saves the database look-ups.
+        That saves the database look-ups.  A reference whose value has moved is ignored.
         """
 
     def plan_prefetch(self, keys: Iterable[bytes]) -> Prefetch:
@@ -142,10 +142,10 @@ class Engine(RevisionsView, Protocol):
 
     @property
     def moved_revision(self) -> int:
-        """The highest revision whose value ``free_space`` has moved from its file into the database.
+        """The highest revision whose value ``free_space`` has moved from its file into the database."""
 
-        For revisions up to this one, the references that ``put_value`` returned may be stale.
-        """
+    def has_moved(self, reference: bytes) -> bool:
+        """Whether a reference from ``put_value`` may be stale, because ``free_space`` has moved its value."""
 
     def with_value(self, reference: bytes, may_wait: bool) -> bytes:
         """Resolve a reference from ``put_value``: like ``get`` if it ``may_wait``, else ``get_cached``."""

@@ -154,6 +154,7 @@ def test_no_read_follows_a_cached_reference_to_a_value_that_has_moved(
 ) -> None:
     source, twin = StateMachine(), Twin(tmp_path / "member", cache_bytes, MAX_BYTES)
     with closing(twin.member):
+        twin.feed(source.entry(rpc.PutRequest(key=b"early", value=bytes(100_000))))  # it fills its file
         for key in KEYS * 2:
             twin.feed(source.entry(rpc.PutRequest(key=key, value=key * 250)))
             for _ in range(10):
@@ -167,6 +168,9 @@ def test_no_read_follows_a_cached_reference_to_a_value_that_has_moved(
             pass
         assert twin.member.state.moved_revision >= twin.store.index.latest(KEYS[5]) >> MAIN_SHIFT
         assert twin.read(KEYS[5]) == before
+        versions = [twin.store.index.latest(key) for key in (b"early", KEYS[5])]
+        references = list(map(twin.store.cache.live, versions))
+        assert list(map(twin.member.state.has_moved, references)) == [False, True]
 
 
 @pytest.mark.sources

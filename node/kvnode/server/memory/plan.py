@@ -45,7 +45,7 @@ class Plan(NamedTuple):
     #: LevelDB's block cache.  LevelDB reads uncompressed blocks straight from its memory-mapped tables,
     #: without caching them.  We don't use compression, so this cache can be small.
     block_cache: int
-    #: The current records may use this besides what the data leaves, so a full store still has some.
+    #: It counts as unused when the current records get their share, so a full store still has some.
     records: int
     #: Reserved for clients, who may also borrow what the data doesn't need.
     clients: int

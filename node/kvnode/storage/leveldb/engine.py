@@ -421,6 +421,7 @@ class LevelDbEngine(LevelDbView):
                 found: list[Extent] = []
                 yield partial(references.collect, file.number, *self._values.range_of(file), found)
                 file.size_bytes = 0
+                self._values.moved.add(file.number)
                 yield from self._move(found)
         finally:
             view.close()

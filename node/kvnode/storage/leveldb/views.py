@@ -28,6 +28,7 @@ from kvnode.storage.values.reader import ValueReader
 from kvnode.storage.values.references import (
     Record,
     SplitRecord,
+    file_number,
     is_reference,
     joined,
     whole_size,
@@ -131,6 +132,9 @@ class LevelDbView:
             return self._with_value(self._reader, record, False)
         return record
 
+    def has_moved(self, reference: bytes) -> bool:
+        return file_number(reference) in self._values.moved
+
     def get_many(
         self, keys: list[bytes], room_bytes: int, blocking_reads: int, known: list[bytes] | None = None
     ) -> list[Record]:
@@ -141,6 +145,10 @@ class LevelDbView:
     def _get_many(
         self, keys: list[bytes], known: list[bytes], room_bytes: int, blocking_reads: int
     ) -> list[Record]:
+        if self._values.moved:
+            for at in range(len(keys)):
+                if is_reference(keys[at], known[at]) and self.has_moved(known[at]):
+                    known[at] = b""
         self._add_neighbours(keys, known, room_bytes)
         records: list[Record] = []
         large: list[SplitRecord] = []

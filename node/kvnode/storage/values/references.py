@@ -9,6 +9,7 @@ __all__ = [
     "REFERENCE",
     "Record",
     "SplitRecord",
+    "file_number",
     "is_put_key",
     "is_reference",
     "joined",
@@ -90,6 +91,10 @@ def value_extent(key: bytes, record: bytes) -> tuple[int, int, int]:
     if not is_reference(key, record):
         return 0, 0, 0
     return _uint64(record, _NUMBER_AT), _uint64(record, _OFFSET_AT), _uint32(record, _SIZE_AT)
+
+
+def file_number(reference: bytes) -> int:
+    return _uint64(reference, _NUMBER_AT)
 
 
 def whole_size(record: bytes) -> int:
