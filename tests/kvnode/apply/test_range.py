@@ -49,8 +49,6 @@ def test_a_page_reads_only_its_own_records(machine):
 
 
 class _Counting:
-    moved_revision = 0
-
     def __init__(self, get, reads):
         self._get = get
         self._reads = reads
