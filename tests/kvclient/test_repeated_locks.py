@@ -3,11 +3,10 @@
 import asyncio
 import subprocess
 import sys
-from math import inf
 
 import pytest
 from kvclient import LockLostError, aio, sync
-from kvclient._recipes import holders, spares
+from kvclient._recipes import spares
 from kvtest.faulty_relay import FaultyRelay
 from kvtest.waiting import DEADLINE_S, wait_until
 
@@ -17,8 +16,7 @@ TTL_S = 100_000
 
 
 @pytest.fixture(autouse=True)
-def _every_lock_is_brief(monkeypatch):
-    monkeypatch.setattr(holders, "BRIEF_S", inf)
+def _every_lock_is_repeated(monkeypatch):
     monkeypatch.setattr(spares, "SPARE_S", 10 * DEADLINE_S)
 
 
@@ -63,12 +61,10 @@ def test_an_unused_lease_is_revoked(kv, space, lives, monkeypatch):
     wait_until(lambda: not lives(lease))
 
 
-def test_a_long_lock_or_an_old_lease_is_not_reused(kv, space, lives, monkeypatch):
+def test_an_old_lease_is_not_reused(kv, space, lives, monkeypatch):
     old = spare(kv, space)
     monkeypatch.setattr(spares, "FRESH_SHARE", 1)
-    monkeypatch.setattr(holders, "BRIEF_S", 0)
-    new = take(kv, space)
-    assert (new != old, lives(new)) == (True, False)
+    assert take(kv, space) != old
     wait_until(lambda: not lives(old))
 
 
@@ -104,7 +100,9 @@ def test_an_earlier_lock_cannot_touch_the_next(kv, space):
 
 
 @pytest.mark.parametrize("moment", ["before", "after", "late"])
-@pytest.mark.parametrize("number", [6, 7, 8], ids=["release", "acquire", "next-release"])
+@pytest.mark.parametrize(
+    "number", range(6, 11), ids=["check", "release", "acquire", "next-check", "next-release"]
+)
 def test_a_lost_request_or_answer_leaves_no_key_and_is_no_loss(
     single, kv, space, number, moment, monkeypatch
 ):
@@ -120,6 +118,18 @@ def test_a_lost_request_or_answer_leaves_no_key_and_is_no_loss(
             relay.deliver()
             assert lock.owned()
         assert kv.get_keys(space) == []
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_a_lost_request_or_answer_hides_no_loss(single, kv, space, moment, monkeypatch):
+    monkeypatch.setattr("kvclient._recipes.tenure._WATCH_AFTER_S", DEADLINE_S)
+    monkeypatch.setattr("kvclient._services.lease._FIRST_RENEWAL_S", DEADLINE_S)
+    port = int(single.endpoints[0].rpartition(":")[2])
+    with FaultyRelay(port, 6, moment) as relay, sync.Client(relay.endpoint, **PATIENT) as own:
+        take(own, space)
+        with pytest.raises(LockLostError), own.lock(space, ttl_s=TTL_S):
+            kv.delete_prefix(space)
+        assert relay.was_reached
 
 
 async def test_tasks_never_share_a_lease_and_a_closing_client_leaves_none(single, space, lives):
@@ -149,9 +159,9 @@ async def test_tasks_never_share_a_lease_and_a_closing_client_leaves_none(single
 PROGRAM = f"""
 import os, sys
 from kvclient import sync
-from kvclient._recipes import holders, spares
+from kvclient._recipes import spares
 
-holders.BRIEF_S = spares.SPARE_S = 1000
+spares.SPARE_S = 1000
 kv = sync.Client(sys.argv[1], **{PATIENT})
 
 def take():

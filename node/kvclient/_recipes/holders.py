@@ -7,11 +7,9 @@ import os
 import weakref
 from abc import ABC, abstractmethod
 from dataclasses import dataclass, field
-from math import inf
 
 from kvnode.pb import rpc_pb2
 
-from kvclient._base import real_time as time
 from kvclient._base.arguments import check_seconds, whole_seconds
 from kvclient._recipes.election import Election
 from kvclient._recipes.lock import Mutex
@@ -28,10 +26,6 @@ from kvclient.records import Record
 
 __all__ = ["BaseElection", "BaseLease", "BaseLock", "Holder", "Leased"]
 
-#: Only a lock that was held this briefly leaves its lease to the next.  Its release is a deletion, which
-#: can't show who has deleted the key if it must be repeated.  Otherwise the key is read first.
-BRIEF_S = 0.25
-
 
 @dataclass(eq=False)
 class Holder:
@@ -41,7 +35,6 @@ class Holder:
     owner: weakref.ref[object]
     tenure: Mutex | Election | None = None
     was_lost: bool = False
-    locked_s: float = -inf
     pid: int = field(default_factory=os.getpid)
 
     @property
@@ -65,7 +58,7 @@ class Holder:
         session, spares, is_free = self.session, spares_of(self.session.client), False
         try:
             if self.tenure:
-                is_repeated = time.monotonic() < self.locked_s + BRIEF_S and spares.note_release()
+                is_repeated = isinstance(self.tenure, Mutex) and spares.note_release()
                 is_free = await self.tenure._finish(deletes=is_repeated)
         finally:
             if is_free and session._task is not None and not self.has_ended():
@@ -268,7 +261,6 @@ class BaseLock(Leased):
         session._loss_reporters += 1
         holder.session, holder.tenure = session, Mutex(session, self._name, on_lost=self._on_lost)
         await holder.tenure.lock(timeout_s=timeout_s)
-        holder.locked_s = time.monotonic()
 
     def _add(self, holder: Holder) -> None:
         self._holders.append(holder)

@@ -1,4 +1,4 @@
-"""Keeps the session of a released lock for the client's next lock, which then takes two calls, not four.
+"""Keeps the session of a released lock for the client's next lock, which then takes three calls, not four.
 
 A spare lease has no keys, so it delays nobody, even if its process dies.
 """

@@ -237,7 +237,8 @@ class Tenure:
     async def _finish(self, *, deletes: bool = False) -> bool:
         """Check the key for the last time, before the end of the session deletes it.
 
-        With ``deletes``, the check may be a deletion.  Return whether that has surely freed the session.
+        With ``deletes``, then delete it, and return whether that has surely freed the session.  The deletion
+        can't replace the check: if it must be repeated, it doesn't show who has deleted the key.
         """
         self._stop_monitoring()
         if sweep := self._session._sweeps.get(self._name):
@@ -246,15 +247,13 @@ class Tenure:
         try:
             # If the check fails, rely on the last renewal, which shows that the lease is alive.
             with suppress(KvClientError):
-                if place and deletes and not sweep and not self._has_ended():
+                # Unlike `owned`, this doesn't read the whole queue, which would slow down a busy lock.
+                if place and not await self._confirm(partial(find, session.client)):
+                    self._lose()
+                elif place and deletes and not sweep:
                     was_deleted = await session._former_places.leave(
                         session.client, place.key, place.create_revision
                     )
-                    if was_deleted is False:
-                        self._lose()
-                # Unlike `owned`, this doesn't read the whole queue, which would slow down a busy lock.
-                elif place and not await self._confirm(partial(find, session.client)):
-                    self._lose()
         finally:
             self._held_place = None
         return bool(was_deleted)
