@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 import yaml
 from kvnode import __version__
+from kvtest.crds import give_up_crds
 from kvtest.documents import ROOT
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
@@ -51,8 +52,7 @@ def manifests(release: Release) -> str:
 def test_install_yaml(release: Release, demo_elsewhere: Cluster):
     text, operator = manifests(release), release.kubernetes
     try:
-        # The CRDs outlast this test, and Helm 4 would conflict with another manager of them.
-        operator.kubectl("apply", "--server-side", "--field-manager=helm", "-f", "-", stdin=text)
+        operator.kubectl("apply", "--server-side", "-f", "-", stdin=text)
         operator.kubectl("rollout", "status", "deployment/kvcluster", "--timeout=120s", timeout_s=130)
         eventually("an operator leads", release.is_led, 60)
         demo_elsewhere.create(replicas=3, storage={"size": "1Gi"})
@@ -62,6 +62,7 @@ def test_install_yaml(release: Release, demo_elsewhere: Cluster):
     finally:
         own = yaml.safe_dump_all(each for each in yaml.safe_load_all(text) if each["kind"] not in KEPT)
         operator.kubectl("delete", "--ignore-not-found", "-f", "-", stdin=own)
+        give_up_crds(operator, "kubectl")
 
 
 def test_make_local_cluster_with_images_that_the_nodes_have(release: Release, demo_elsewhere: Cluster):
