@@ -6,7 +6,7 @@ from unittest.mock import ANY
 import pytest
 from kvtest.e2e.application import SECURED, Application, create_standby, create_user, own_namespace
 from kvtest.e2e.cluster import Cluster
-from kvtest.e2e.kubernetes import CommandFailedError, eventually, run
+from kvtest.e2e.kubernetes import CommandFailedError, condition, eventually, run
 from kvtest.e2e.production import install_production, plugin_in
 from kvtest.e2e.release import Release
 from kvtest.e2e.restores import ask_for_restore, create_backed_up, value_in
@@ -88,6 +88,10 @@ def test_no_member_restarts(release: Release, released: Release, bucket, timelin
         assert processes() == before
         user["metadata"]["resourceVersion"] = secret["metadata"]["resourceVersion"] = ANY
         secret["data"] |= {"KVCLUSTER_HOST": ANY, "KVCLUSTER_PORT": ANY}
+        condition(user, "Ready")["message"] += (
+            ". A new Secret won't have the keys host and port. "
+            "Make programs read KVCLUSTER_HOST and KVCLUSTER_PORT, and then remove the two old keys"
+        )
         assert (found["failed"], user_and_secret()) == (0, [user, secret])
         with timeline.step("helm rollback") as notes:
             release.roll_back()
