@@ -98,7 +98,7 @@ class Day(RuleBasedStateMachine):
 
 
 @pytest.mark.parametrize("days", [DAYS, pytest.param(5, marks=pytest.mark.nightly)])
-@pytest.mark.timeout(400 * max(DAYS, 5))  # beside a busy Kubernetes, it gets a sixth of a core
+@pytest.mark.timeout(200 * max(DAYS, 5))
 @pytest.mark.slow
 def test_no_manual_change_makes_the_operator_delete_data(
     api_server: ApiServer, monkeypatch: pytest.MonkeyPatch, days: int
