@@ -79,8 +79,10 @@ def parsed(
 
 
 def login_of(options: Options) -> dict[str, bytes]:
-    """Return the fields of a login, if there is a user.  Raise ValueError if it has no password."""
+    """Return the fields of a login, if any.  Raise ValueError if it lacks its user or its password."""
     if not (user := options.get("user")):
+        if "password" in options:
+            raise ValueError("the full command warns of a password without a user")
         return {}
     name, password = (user, options["password"]) if "password" in options else user.split(":", 1)
     return {"name": name.encode(), "password": password.encode()}

@@ -464,3 +464,10 @@ def test_user_and_password_come_from_one_version_of_the_secret(tmp_path, monkeyp
 def test_what_the_full_command_refuses_is_not_even_dialled(line, monkeypatch):
     monkeypatch.setattr(plain, "connect", lambda *_: pytest.fail("it has connected"))
     assert plain.on_keys(line) is None
+
+
+def test_a_password_without_a_user_is_left_to_the_full_command_which_warns(quick, single, kvctl):
+    assert quick("get", "a", "--password=secret") == (None, b"", b"")
+    probe = ["endpoint", "health", f"--endpoints={single.endpoints[0]}", "--password=secret", *PATIENT]
+    assert plain.probe(probe, is_etcdctl=False) is None
+    assert b"--password is ignored" in kvctl("get", "a", "--password=secret").stderr
