@@ -34,8 +34,8 @@ from xdist.workermanage import WorkerController
 OPERATOR = Kubernetes(namespace="kvcluster-system")
 WORKLOAD = Kubernetes(namespace=f"e2e-{os.environ.get('PYTEST_XDIST_WORKER', 'main')}")
 CI_GROUPS = (
-    "tutorial members operators namespaced own_store,"
-    "bad_input causes mistakes rollouts snapshot_pods snapshots"
+    "tutorial storage members operators namespaced own_store,"
+    "bad_input causes mistakes rollouts snapshot_pods snapshots users"
 )
 GROUPS = [group.split() for group in os.environ.get("E2E_GROUPS", CI_GROUPS).split(",")]
 """The files that one process runs, in their order. A further process runs all others, by name."""
