@@ -170,7 +170,6 @@ def test_the_other_commands_of_kvctl_work(kv: Plugin, vault: Cluster):
         f"put leased 1 --lease {lease}",
         f"lease revoke {lease}",
         "del leased",
-        "lock job true",
         "auth status",
         "user list",
         "role list",
@@ -184,6 +183,8 @@ def test_the_other_commands_of_kvctl_work(kv: Plugin, vault: Cluster):
         "get leased --debug",
     ):
         kv(*command.split(), *VAULT)
+    assert kv("lock", "job", *VAULT, "--", "echo", "held").endswith("held\n")
+    assert "double dash" in kv.error("lock", "job", "true", *VAULT)
     assert "SUCCESS" in kv.shell("printf '\\nput a b\\n\\n\\n' | kubectl kv txn -c vault").text
     members = json.loads(kv("status", "vault", "-o", "json"))["members"]
     follower = next(one for one in members if one["role"] != "Leader")
