@@ -8,7 +8,7 @@ import pytest
 from kvclient.sync import Client
 from kvtest.commands import call_kvctl
 from kvtest.processes import ClusterProcesses
-from kvtest.released.checkouts import RELEASE_0_10, RELEASES, RELEASES_0_1, released_kvnode
+from kvtest.released.checkouts import RELEASES, RELEASES_0_1, released_kvctl
 from kvtest.waiting import DEADLINE_S, wait_until
 
 pytestmark = [pytest.mark.outside, pytest.mark.slow, pytest.mark.nightly]
@@ -16,8 +16,7 @@ pytestmark = [pytest.mark.outside, pytest.mark.slow, pytest.mark.nightly]
 
 @pytest.mark.parametrize("release", RELEASES[len(RELEASES_0_1) :])
 def test_a_nightly_job_goes_on_after_the_upgrade(release: str, tmp_path: Path) -> None:
-    package = "kvtools" if RELEASES.index(release) > RELEASES.index(RELEASE_0_10) else "kvclient"
-    old_kvctl, archive = [*released_kvnode(release, tmp_path)[:-1], package], tmp_path / "archive"
+    old_kvctl, archive = released_kvctl(release, tmp_path), tmp_path / "archive"
     with (
         ClusterProcesses(tmp_path, flags={"max-feature-level": "1"}) as cluster,
         Client(cluster.endpoints, timeout_s=DEADLINE_S) as client,

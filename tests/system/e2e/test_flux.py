@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 import pytest
 import yaml
 from kvoperator.model.status import from_timestamp
-from kvtest.crds import give_up_crds
 from kvtest.documents import ROOT
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.flux import CONTROLLERS, FLUX, Repository, is_ready, running_flux, serving_git
@@ -118,7 +117,7 @@ def fleet(release: Release, faults, tmp_path_factory: pytest.TempPathFactory) ->
     )
     release.remove()
     release.install()
-    give_up_crds(FLUX, "helm-controller")
+    release.take_crds_from("helm-controller")
 
 
 @contextmanager

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 import pytest
 import yaml
 from kvnode import __version__
-from kvtest.crds import give_up_crds
 from kvtest.documents import ROOT
 from kvtest.e2e.cluster import Cluster
 from kvtest.e2e.kubernetes import Kubernetes, eventually
@@ -62,7 +61,7 @@ def test_install_yaml(release: Release, demo_elsewhere: Cluster):
     finally:
         own = yaml.safe_dump_all(each for each in yaml.safe_load_all(text) if each["kind"] not in KEPT)
         operator.kubectl("delete", "--ignore-not-found", "-f", "-", stdin=own)
-        give_up_crds(operator, "kubectl")
+        release.take_crds_from("kubectl")
 
 
 def test_make_local_cluster_with_images_that_the_nodes_have(release: Release, demo_elsewhere: Cluster):

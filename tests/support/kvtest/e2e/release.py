@@ -1,5 +1,6 @@
 """The helm release of the operator."""
 
+import json
 import os
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -59,6 +60,13 @@ class Release:
         self.uninstall()
         eventually("no operator runs", lambda: not self.kubernetes.list("pods", OPERATOR_SELECTOR), 120)
         self.kubernetes.kubectl("delete", "lease", LEASE, "--ignore-not-found")
+
+    def take_crds_from(self, manager: str) -> None:
+        """The CRDs outlast a test, and Helm 4 won't change fields that another manager has applied too."""
+        kind = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
+        apply = ("apply", "--server-side", f"--field-manager={manager}", "-f", "-")
+        for path in sorted(CHART.parents[1].glob("crds/*.yaml")):
+            self.kubernetes.kubectl(*apply, stdin=json.dumps(kind | {"metadata": {"name": path.stem}}))
 
     def upgrade(self, *settings: str) -> None:
         former = self.holder()

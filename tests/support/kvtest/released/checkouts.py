@@ -9,7 +9,7 @@ import pytest
 from kvtest.documents import ROOT
 from kvtest.released import RELEASE_0_10, RELEASES, RELEASES_0_1
 
-__all__ = ["RELEASES", "RELEASES_0_1", "RELEASE_0_10", "released_kvnode", "unpack"]
+__all__ = ["RELEASES", "RELEASES_0_1", "RELEASE_0_10", "released_kvctl", "released_kvnode", "unpack"]
 
 
 def unpack(release: str, directory: Path) -> Path:
@@ -31,3 +31,9 @@ def unpack(release: str, directory: Path) -> Path:
 def released_kvnode(release: str, directory: Path) -> tuple[str, ...]:
     """Return the command that runs a release's kvnode, with today's dependencies."""
     return ("env", f"PYTHONPATH={unpack(release, directory) / 'node'}", sys.executable, "-m", "kvnode")
+
+
+def released_kvctl(release: str, directory: Path) -> tuple[str, ...]:
+    """The same for its kvctl."""
+    *python, _ = released_kvnode(release, directory)
+    return (*python, "kvtools" if RELEASES.index(release) > RELEASES.index(RELEASE_0_10) else "kvclient")
