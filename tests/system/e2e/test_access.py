@@ -12,7 +12,6 @@ pytestmark = pytest.mark.nightly
 
 @pytest.fixture(scope="module")
 def main(release, bucket) -> Iterator[Cluster]:
-    release.widen()
     with own_namespace("e2e-access", bucket) as kubernetes:
         cluster = Cluster(kubernetes=kubernetes, name="main")
         cluster.create(replicas=1, **SECURED)

@@ -17,7 +17,6 @@ DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
 
 @pytest.fixture
 def kubernetes(release, bucket) -> Iterator[Kubernetes]:
-    release.widen()
     with own_namespace("e2e-advice", bucket) as namespace:
         yield namespace
 

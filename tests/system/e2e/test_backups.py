@@ -80,7 +80,6 @@ def doomed(release: Release, workload: Kubernetes, bucket: JsonObject) -> Iterat
     other.kubectl("create", "namespace", other.namespace)
     server = S3Server(url=bucket["endpoint"], region=bucket["region"])
     other.apply(server.credentials(bucket["credentialsSecretName"]))
-    release.widen()
     yield other
     other.kubectl("delete", "namespace", other.namespace, "--ignore-not-found", "--wait=false")
     workload.kubectl("delete", f"kvcluster/{NAME}", "pod/kept-writer", "--ignore-not-found")

@@ -39,7 +39,6 @@ def guides_policies(bucket: JsonObject) -> list[JsonObject]:
 
 @pytest.fixture(scope="module")
 def prod(release, bucket, tmp_path_factory) -> Iterator[Cluster]:
-    release.widen()
     with own_namespace(HOME, bucket) as kubernetes:
         kubernetes.apply(DENY_ALL, *guides_policies(bucket))
         install_production(kubernetes, bucket, tmp_path_factory.mktemp("denied"))

@@ -61,7 +61,6 @@ class Team(Kubernetes):
 def cluster(release, bucket, environment):
     if environment.lab is None:
         pytest.skip("only the lab's pods can use the Java and Node of this machine")
-    release.widen()
     with own_namespace(HOME, bucket) as admin, own_namespace(TEAM, bucket) as theirs:
         theirs.kubectl("create", "rolebinding", "team", "--clusterrole=edit", f"--user={TEAM}")
         cluster = Cluster(kubernetes=admin, name="main")

@@ -26,7 +26,6 @@ STEP_S = 300
 
 @pytest.fixture(scope="module")
 def prod(release, bucket, faults, tmp_path_factory):
-    release.widen()
     with own_namespace("e2e-lost-node", bucket) as kubernetes:
         install_production(kubernetes, bucket, tmp_path_factory.mktemp("production"))
         yield Cluster(kubernetes=kubernetes, name="prod")

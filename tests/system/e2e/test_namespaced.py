@@ -7,6 +7,12 @@ from kvtest.e2e.release import Release
 from kvtest.e2e.timeline import Timeline
 
 
+@pytest.fixture(autouse=True)
+def all_namespaces_afterwards(release: Release):
+    yield
+    release.install()
+
+
 @pytest.mark.alone
 def test_an_operator_can_be_limited_to_some_namespaces(
     release: Release, workload: Kubernetes, tools: None, timeline: Timeline

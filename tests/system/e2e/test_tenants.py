@@ -92,7 +92,6 @@ def image(environment, tmp_path_factory: pytest.TempPathFactory) -> str:
 
 @pytest.fixture(scope="module")
 def main(release, bucket, image: str) -> Iterator[Cluster]:
-    release.widen()
     with own_namespace(HOME, bucket) as admin:
         names = [team.namespace for team in TEAMS]
         admin.kubectl("delete", "namespace", *names, "--ignore-not-found", timeout_s=200)

@@ -51,7 +51,6 @@ class Site:
 
 @pytest.fixture(scope="module")
 def site(release, bucket, environment, tmp_path_factory) -> Iterator[Site]:
-    release.widen()
     with own_namespace("e2e-two-writers", bucket) as kubernetes:
         kubernetes.kubectl("create", "secret", "generic", "key", f"--from-literal=key={Key.generate().text}")
         prod = Cluster(kubernetes=kubernetes, name="prod")

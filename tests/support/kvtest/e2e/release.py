@@ -43,11 +43,6 @@ class Release:
     def watches_all_namespaces(self) -> bool:
         return bool(self.kubernetes.list("clusterrole", "app.kubernetes.io/part-of=kvcluster"))
 
-    def widen(self) -> None:
-        """Watch all namespaces again, if an earlier test has limited the operator."""
-        if not self.watches_all_namespaces():
-            self.install()
-
     def test(self) -> None:
         """Run the chart's own test."""
         self._helm("test", NAME, "--timeout", "60s")
