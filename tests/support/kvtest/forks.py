@@ -20,6 +20,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kvtest.released import kvctl_package
+
 __all__ = ["ForkedMember", "ForkedProcess", "is_wanted"]
 
 #: Whether `kvtest.processes` forks members. tests/conftest.py sets it for each test.
@@ -60,8 +62,8 @@ class ForkedProcess:
         turn: int = 0,
     ) -> None:
         environment = dict(environment) | ({"PYTHONPATH": str(checkout / "node")} if checkout else {})
-        if program == "kvtools" and checkout and (checkout / "node/kvclient/__main__.py").exists():
-            program = "kvclient"  # where that release has kvctl
+        if program == "kvtools" and checkout:
+            program = kvctl_package(checkout)
         self._program = program
         self.returncode: int | None = None
         self._reaping = threading.Lock()

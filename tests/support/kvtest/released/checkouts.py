@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from kvtest.documents import ROOT
-from kvtest.released import RELEASE_0_10, RELEASES, RELEASES_0_1
+from kvtest.released import RELEASE_0_10, RELEASES, RELEASES_0_1, kvctl_package
 
 __all__ = ["RELEASES", "RELEASES_0_1", "RELEASE_0_10", "released_kvctl", "released_kvnode", "unpack"]
 
@@ -36,4 +36,4 @@ def released_kvnode(release: str, directory: Path) -> tuple[str, ...]:
 def released_kvctl(release: str, directory: Path) -> tuple[str, ...]:
     """The same for its kvctl."""
     *python, _ = released_kvnode(release, directory)
-    return (*python, "kvtools" if RELEASES.index(release) > RELEASES.index(RELEASE_0_10) else "kvclient")
+    return (*python, kvctl_package(directory / release))
