@@ -1,12 +1,13 @@
 """A repeated lock reuses its lease, without hiding a loss or delaying a successor."""
 
 import asyncio
+import itertools
 import subprocess
 import sys
 
 import pytest
 from kvclient import LockLostError, aio, sync
-from kvclient._recipes import spares
+from kvclient._recipes import spares, tenure
 from kvtest.faulty_relay import FaultyRelay
 from kvtest.waiting import DEADLINE_S, wait_until
 
@@ -97,6 +98,30 @@ def test_an_earlier_lock_cannot_touch_the_next(kv, space):
         assert not kv.txn([condition]).succeeded
         earlier._end(holder)  # as a second thread that releases at the same time
         assert later.owned()
+
+
+async def test_the_slower_of_two_releases_cannot_touch_the_next_lock(single, space, monkeypatch):
+    async with aio.Client(single.endpoints, **PATIENT) as own:
+        async with own.lock(space, ttl_s=TTL_S):
+            pass
+        earlier = own.lock(space, ttl_s=TTL_S)
+        await earlier.acquire()
+        find, may_go_on, reads = tenure.find, asyncio.Event(), itertools.count()
+
+        async def find_late_the_second_time(*arguments):
+            if next(reads) == 1:
+                await may_go_on.wait()
+            return await find(*arguments)
+
+        monkeypatch.setattr(tenure, "find", find_late_the_second_time)
+        holder = earlier._current()
+        faster, slower = (asyncio.create_task(earlier._end(holder)) for _ in range(2))  # as two threads do
+        assert await faster
+        monkeypatch.setattr(tenure, "find", find)
+        async with own.lock(space, ttl_s=TTL_S) as later:
+            may_go_on.set()
+            await slower
+            assert await later.owned()
 
 
 @pytest.mark.parametrize("moment", ["before", "after", "late"])

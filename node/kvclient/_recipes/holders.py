@@ -3,6 +3,7 @@
 Threads or tasks that share such an object each have their own lease, so that one can't end another's.
 """
 
+import asyncio
 import os
 import weakref
 from abc import ABC, abstractmethod
@@ -36,6 +37,7 @@ class Holder:
     tenure: Mutex | Election | None = None
     was_lost: bool = False
     pid: int = field(default_factory=os.getpid)
+    _ending: asyncio.Task[bool] | None = None
 
     @property
     def is_inherited(self) -> bool:
@@ -52,7 +54,11 @@ class Holder:
 
     async def end(self) -> bool:
         """Delete the lease's keys, usually by revoking it.  Return whether nothing was lost."""
-        return await self.session.client._connections.releases.run(self._end())
+        # Two threads may call this at once.  A second release could hit the lock that reuses the lease.
+        self._ending = self._ending or self.session.client._connections.releases.start(self._end())
+        if not self._ending.done():
+            await asyncio.wait([self._ending])
+        return self._ending.result()
 
     async def _end(self) -> bool:
         session, spares, is_free = self.session, spares_of(self.session.client), False
@@ -62,8 +68,7 @@ class Holder:
                 is_free = await self.tenure._finish(deletes=is_repeated)
         finally:
             if is_free and session._task is not None and not self.has_ended():
-                # Another thread may end this holder again, when the lease already serves the next lock.
-                self.session, self.was_lost = Session(session.client), False
+                self.was_lost = False
                 spares.keep(session)
             else:
                 self.was_lost = not await session.close() or self.has_ended()
