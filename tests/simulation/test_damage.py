@@ -16,6 +16,7 @@ from kvnode.server.member import Member
 from kvnode.storage.errors import StorageCorruptError
 from kvtest.members.local_member import local_config
 from kvtest.members.silence import Silence
+from kvtest.waiting import until
 
 KEYS = [b"key%03d" % number for number in range(100)]
 
@@ -31,6 +32,7 @@ class Sink:
 
 
 async def read(member: Member) -> None:
+    member.applier.store.cache.current.resize(0)
     for key in KEYS:
         execute_range(member.applier.store, rpc.RangeRequest(key=key))
 
@@ -68,8 +70,9 @@ async def test_a_member_that_finds_damage_stops_with_status_13(
         await member.consensus.propose_and_wait(CommandKind.PUT, put.SerializeToString())
     await member.state.defragment()
     await member.stop()
-    # After a restart, the member has no records in memory.
+    # After a restart, the member has only the current records in memory. Their refill must end first.
     member = await started(config)
+    await until(lambda: not member.applier.store.cache.current.is_incomplete)
     for table in (tmp_path / "data").rglob("*.ldb"):
         data = bytearray(table.read_bytes())
         for at in range(50, len(data) // 2, 100):
