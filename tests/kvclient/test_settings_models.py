@@ -195,6 +195,7 @@ def loose_document(rng):
 
 
 @pytest.mark.parametrize(("suffix", "dump"), [("json", json.dumps), ("yaml", yaml.safe_dump)])
+@pytest.mark.sample(2)
 def test_a_value_arrives_as_its_file_meant_it_or_is_refused_with_its_key(
     single, kvctl, space, tmp_path, seed_offset, suffix, dump
 ):

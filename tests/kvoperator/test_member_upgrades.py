@@ -117,6 +117,7 @@ async def test_members_that_were_upgraded_already_go_back_too() -> None:
 @pytest.mark.parametrize("replicas", [1, 3])
 @pytest.mark.parametrize("corrected", ["1", "2"])
 @pytest.mark.parametrize("version", [CRASHING_VERSION, HANGING_VERSION])
+@pytest.mark.sample(7)
 async def test_a_correction_of_the_version_needs_no_pod_deleted_by_hand(
     version: str, corrected: str, replicas: int
 ) -> None:

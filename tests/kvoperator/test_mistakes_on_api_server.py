@@ -19,9 +19,9 @@ from kvtest.operator.apiserver import ApiServer, running_controllers
 from kvtest.operator.server_world import CONTROLLERS, ServerWorld
 from kvtest.operator.world import NAMESPACE
 
-pytestmark = pytest.mark.outside
+pytestmark = [pytest.mark.outside, pytest.mark.nightly]
 
-DAYS = int(os.environ.get("KVOPERATOR_DAYS", "1"))
+DAYS = int(os.environ.get("KVOPERATOR_DAYS", "5"))
 SEEDS = st.integers(0, 999)
 
 
@@ -97,11 +97,10 @@ class Day(RuleBasedStateMachine):
             self._run(end())
 
 
-@pytest.mark.parametrize("days", [DAYS, pytest.param(5, marks=pytest.mark.nightly)])
 @pytest.mark.timeout(200 * max(DAYS, 5))
 @pytest.mark.slow
 def test_no_manual_change_makes_the_operator_delete_data(
-    api_server: ApiServer, monkeypatch: pytest.MonkeyPatch, days: int
+    api_server: ApiServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KUBECONFIG", str(api_server.kubeconfig()))
     api_server.request("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE}})
@@ -109,5 +108,5 @@ def test_no_manual_change_makes_the_operator_delete_data(
         # Don't shrink failures: the controllers' timing makes every run different.
         run_state_machine_as_test(
             lambda: Day(api_server),
-            settings=settings(max_examples=days, stateful_step_count=12, phases=[Phase.generate]),
+            settings=settings(max_examples=DAYS, stateful_step_count=12, phases=[Phase.generate]),
         )

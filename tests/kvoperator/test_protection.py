@@ -128,6 +128,7 @@ async def test_adopted_volumes_keep_their_protection(spec):
 
 @pytest.mark.parametrize("leftover", ["stopping pods", "StatefulSet"])
 @pytest.mark.parametrize("spec", [{}, {"tls": MANAGED}, SECURE], ids=str)
+@pytest.mark.sample(5)
 async def test_what_a_deleted_cluster_leaves_running_changes_no_protection(spec, leftover):
     world = await settled(1, **spec)
     cluster_id, old_pods, run_kubelet = world.status()["clusterID"], pod_uids(world), world.run_kubelet

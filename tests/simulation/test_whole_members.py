@@ -34,7 +34,7 @@ def run_until_seen(missing: set[str], plan: SimPlan, seeds: int = 30) -> None:
 
 
 @each_plan
-@pytest.mark.sample(6)
+@pytest.mark.sample(12)
 def test_clients_notice_no_failures_of_members(plan: SimPlan) -> None:
     # Each plan has a seed of its own. Otherwise all would have their faults at the same moments.
     counts = run(list(PLANS.values()).index(plan), plan)

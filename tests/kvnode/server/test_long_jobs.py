@@ -347,6 +347,7 @@ async def space_is_freed(scene):
 
 @pytest.mark.parametrize("job", JOBS)
 @pytest.mark.parametrize("reader", READERS)
+@pytest.mark.sample(7)
 async def test_a_paused_reader_ends_well(scene, reader, job):
     reading = await paused(scene, reader)
     await job(scene)

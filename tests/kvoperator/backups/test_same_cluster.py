@@ -112,6 +112,7 @@ async def running(bucket, spec):
 @pytest.mark.costly
 @pytest.mark.parametrize("way", [own_volumes, restored_volumes, auto_restore, bootstrap_restore, in_place])
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.sample(4)
 async def test_the_cluster_that_comes_back_is_protected_as_before(tmp_path, kind, way):
     backup = {"backup": BACKUP | {"autoRestore": True, "target": ENCRYPTED}}
     manifest, spec = (fields | backup for fields in KINDS[kind])

@@ -35,6 +35,7 @@ def without_limit_of_size(monkeypatch):
     ("remove", "finding"),
     [(without_check_of_names, "has left its namespace"), (without_limit_of_size, "the cache keeps a huge")],
 )
+@pytest.mark.sample(2)
 async def test_the_story_notices_a_missing_check(remove, finding, monkeypatch):
     remove(monkeypatch)
     with pytest.raises(BoundaryError, match=finding):

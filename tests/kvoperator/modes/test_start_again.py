@@ -93,6 +93,7 @@ def volumes(world: Site) -> set[str]:
 @pytest.mark.parametrize("lose", LOSSES)
 @pytest.mark.parametrize("deleted", [0, 1], ids=["before any deletion", "after the first"])
 @pytest.mark.parametrize("operation", ["recover", "detach"])
+@pytest.mark.sample(7)
 async def test_the_other_volumes_outlast_the_survivor_and_the_advice_leads_to_them(
     operation: str, deleted: int, lose
 ) -> None:

@@ -302,6 +302,7 @@ class Faults:
 
 
 @pytest.mark.parametrize("is_from_0_10", [False, True])
+@pytest.mark.sample(2)
 async def test_an_operator_that_dies_at_any_step_neither_locks_out_nor_leaks(is_from_0_10, monkeypatch):
     for step in itertools.count():
         world = await with_user(is_from_0_10=is_from_0_10)

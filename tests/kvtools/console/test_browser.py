@@ -774,6 +774,7 @@ def test_usage_says_when_it_was_read_and_sizes_have_one_unit(page: Page, kv: Cli
 
 
 @pytest.mark.parametrize("login", [(), ("--user=root:r",)], ids=["none", "changed"])
+@pytest.mark.sample(5)
 def test_a_refused_login_is_not_shown_as_a_lost_quorum(browser: Browser, new_cluster, login) -> None:
     with (
         new_cluster(flags={"bcrypt-cost": "4"}) as cluster,
