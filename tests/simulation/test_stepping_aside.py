@@ -235,6 +235,20 @@ def test_renewals_go_on_only_while_the_leader_answers(world, leader, late, other
     assert (refusal(is_renewal=True), refusal(is_local=True)) == (refusal(), "") != ("", "")
 
 
+@story
+def test_renewals_go_on_if_a_sick_leader_has_just_handed_over_for_another_reason(world, leader, heir, other):
+    member = world.member(leader)
+    member.self_check._send_large_ping = lambda: asyncio.sleep(60)
+    with patch.object(member.step_aside, "_is_allowed", lambda: False):
+        world.advance(7)
+        world.start(leader, lambda member: member.leadership.move_to(heir))
+        while world.processes[leader].node.is_leader:
+            world.advance(0.001)
+    world.processes[leader].call(member.step_aside.others_serve)
+    world.advance(0.001)
+    assert (member.departure.is_aside, member.departure.refusal(is_renewal=True)) == (True, "")
+
+
 @pytest.mark.parametrize("clients_wait", [True, False])
 def test_a_late_member_is_sick_only_if_its_calls_fail(clients_wait):
     def script(world, leader, late, other):
