@@ -57,6 +57,13 @@ def _bulk(site):
     site.client("bulk", [1], work="bulk", total=250)
 
 
+def _slow_leader(site):
+    site.slow_syncs(0, 2.85)
+    # 0.11.0 notices this fault only if a write arrives between the start of a sync and its check of itself.
+    # Without more writes, chance would decide whether it steps aside, and so what its clients lose.
+    site.write_often(0, 1)
+
+
 def _catch_up(site):
     site.members[1].kill()
     site.narrow(1, inbound=True)
@@ -99,9 +106,7 @@ DAYS = {
     "late-link": Day("an import leaves a follower with a thin link late", _late_link),
     "late-disk": Day("a follower's disk hangs", lambda site: site.slow_syncs(1, inf), has_slow_disks=True),
     "bulk": Day("a bulk load fills a follower's link", _bulk, patience="5s"),
-    "slow-leader": Day(
-        "the leader's syncs take 2.85 s", lambda site: site.slow_syncs(0, 2.85), used=0, has_slow_disks=True
-    ),
+    "slow-leader": Day("the leader's syncs take 2.85 s", _slow_leader, used=0, has_slow_disks=True),
     "catch-up": Day("a follower restarts, and catches up for 20 s", _catch_up, 32),
     "stopped": Day(
         "the leader is stopped", lambda site: site.members[0].terminate(), 8, repair_saves_calls=False

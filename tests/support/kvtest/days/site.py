@@ -2,7 +2,8 @@
 
 import subprocess
 import sys
-from contextlib import ExitStack
+import time
+from contextlib import ExitStack, suppress
 from itertools import cycle
 from pathlib import Path
 from typing import NamedTuple
@@ -87,6 +88,15 @@ class Site(ExitStack):
 
     def delete(self, key):
         _ask(self.members[::-1], "DeleteRange", pb.DeleteRangeRequest(key=key.encode()))
+
+    def write_often(self, position, seconds):
+        """Send a member a put every 20 ms, or sooner if it answers."""
+        member, end_s = self.members[position], time.monotonic() + seconds
+        with grpc.insecure_channel(f"{member.host}:{member.port}") as channel:
+            put = channel.unary_unary("/etcdserverpb.KV/Put")
+            while time.monotonic() < end_s:
+                with suppress(grpc.RpcError):
+                    put(pb.PutRequest(key=b"k").SerializeToString(), 0.02, wait_for_ready=True)
 
     def client(self, name, positions, *, is_local=False, **flags):
         members = [self.members[position] for position in positions]
