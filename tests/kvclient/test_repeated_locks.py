@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 from kvclient import LockLostError, aio, sync
@@ -179,6 +180,36 @@ async def test_tasks_never_share_a_lease_and_a_closing_client_leaves_none(single
     await release
     assert len(seen) <= 5
     assert not any(map(lives, seen))
+
+
+@pytest.mark.parametrize("ending", ["closed", "stopped", "cancelled"])
+def test_a_lock_in_a_new_event_loop_renews_the_spare_lease(single, space, lives, ending):
+    client = aio.Client(single.endpoints, **PATIENT)
+
+    async def job(is_long=False):
+        async with client.lock(space, ttl_s=TTL_S) as lock:
+            session = lock._current().session
+            expires_s = session._expires_s
+            async with asyncio.timeout(DEADLINE_S):
+                while is_long and session._expires_s == expires_s:
+                    await asyncio.sleep(0.01)
+            return lease_of(lock)
+
+    def in_new_loop(work):
+        if ending == "cancelled":
+            return asyncio.run(work)
+        loop = asyncio.new_event_loop()
+        loops.callback(loop.close)
+        result = loop.run_until_complete(work)
+        assert not asyncio.all_tasks(loop)
+        if ending == "closed":
+            loop.close()
+        return result
+
+    with ExitStack() as loops:
+        _, *later = (in_new_loop(job(is_long)) for is_long in (False, False, True, True, False))
+        in_new_loop(client.close())
+    assert (len(set(later)), lives(later[0])) == (1, False)
 
 
 PROGRAM = f"""

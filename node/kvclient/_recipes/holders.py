@@ -69,7 +69,7 @@ class Holder:
         finally:
             if is_free and session._task is not None and not self.has_ended():
                 self.was_lost = False
-                spares.keep(session)
+                await spares.keep(session)
             else:
                 self.was_lost = not await session.close() or self.has_ended()
         return not self.was_lost

@@ -1,6 +1,7 @@
 """Keeps the session of a released lock for the client's next lock, which then takes three calls, not four.
 
-A spare lease has no keys, so it delays nobody, even if its process dies.
+A spare lease has no keys, so it delays nobody, even if its process dies.  It isn't renewed, because the
+next lock may run in another event loop.
 """
 
 import asyncio
@@ -33,15 +34,17 @@ class Spares:
         earlier_s, self._released_s = self._released_s, time.monotonic()
         return self._released_s < earlier_s + SPARE_S
 
-    def keep(self, session: Session) -> None:
+    async def keep(self, session: Session) -> None:
+        await session._pause()
         self._idle[session] = asyncio.get_running_loop().call_later(SPARE_S, self._drop, session)
         session.client._connections.releases.at_close.add(self._close)
 
     def take(self, ttl_s: int) -> Session | None:
         for session in reversed(self._own()):
             if session._ttl_s == ttl_s:
-                if not session._has_ended() and session._expires_s > time.monotonic() + FRESH_SHARE * ttl_s:
+                if session._expires_s > time.monotonic() + FRESH_SHARE * ttl_s:
                     self._idle.pop(session).cancel()
+                    session._unpause()
                     return session
                 self._drop(session)
         return None
@@ -55,7 +58,7 @@ class Spares:
     def _drop(self, session: Session) -> None:
         if session in self._idle and self._pid == os.getpid():
             self._idle.pop(session).cancel()
-            session.client._connections.releases.start(session.close())
+            session.client._connections.releases.start(session._revoke(session.lease_id, was_lost=True))
 
     async def _close(self) -> None:
         for session in self._own():

@@ -208,11 +208,11 @@ class LeaseKeeper:
             await asyncio.wait([self._task])
         return not has_ended
 
-    def _start_renewing(self, expires_s: float, ttl_s: int = 0, *, is_new: bool = False) -> None:
+    def _start_renewing(self, expires_s: float, ttl_s: float = 0, *, is_new: bool = False) -> None:
         self._expires_s, self._is_loss_known = expires_s, False
         self._task = in_background(self._renew_forever(ttl_s, min(_FIRST_RENEWAL_S, ttl_s / 10) * is_new))
 
-    async def _renew_forever(self, ttl_s: int, delay_s: float) -> None:
+    async def _renew_forever(self, ttl_s: float, delay_s: float) -> None:
         stream = _RenewalStream(self._calls._connections, self.lease_id)
         openings = 0
         try:
@@ -251,7 +251,7 @@ class _RenewalStream:
         self.openings = 0
 
     async def renewals(
-        self, ttl_s: int, on_renewal: Callable[[float], None] | None, delay_s: float = 0
+        self, ttl_s: float, on_renewal: Callable[[float], None] | None, delay_s: float = 0
     ) -> AsyncGenerator[rpc_pb2.LeaseKeepAliveResponse, None]:
         """See `LeaseCalls.keep_alive`.  The first renewal waits for ``delay_s``."""
         loop = asyncio.get_running_loop()
