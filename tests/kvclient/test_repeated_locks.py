@@ -8,17 +8,20 @@ from contextlib import ExitStack
 
 import pytest
 from kvclient import LockLostError, aio, sync
-from kvclient._recipes import spares, tenure
+from kvclient._base import tasks
+from kvclient._recipes import former_places, spares, tenure
 from kvtest.faulty_relay import FaultyRelay
 from kvtest.waiting import DEADLINE_S, wait_until
 
 PATIENT = {"timeout_s": DEADLINE_S, "dial_timeout_s": DEADLINE_S}
 #: So long that no renewal counts as a request, and every lease is fresh.
 TTL_S = 100_000
+FIRST_RENEWAL = "kvclient._services.lease._FIRST_RENEWAL_S"
 
 
 @pytest.fixture(autouse=True)
-def _every_lock_is_repeated(monkeypatch):
+def _every_lock_is_short_and_repeated(monkeypatch):
+    monkeypatch.setattr(FIRST_RENEWAL, 10 * DEADLINE_S)
     monkeypatch.setattr(spares, "SPARE_S", 10 * DEADLINE_S)
 
 
@@ -77,6 +80,23 @@ def test_a_lease_that_was_revoked_while_idle_is_replaced(single, kv, space, capl
     assert "lost" not in caplog.text
 
 
+@pytest.mark.parametrize("timeout_s", [None, 0])
+def test_a_lease_that_runs_out_while_the_cluster_stalls_is_replaced(
+    kv, space, lives, caplog, monkeypatch, timeout_s
+):
+    lease, join, losses = spare(kv, space), former_places.join, []
+    (session,) = spares.spares_of(kv._client)._idle
+
+    async def stalled_join(*arguments):
+        session._expires_s = 0
+        return await join(*arguments)
+
+    monkeypatch.setattr(former_places, "join", stalled_join)
+    with kv.lock(space, ttl_s=TTL_S, timeout_s=timeout_s, on_lost=lambda: losses.append(1)) as lock:
+        assert (lock.is_lost, lock.owned(), lives(lease)) == (False, True, False)
+    assert (losses, "lost" in caplog.text) == ([], False)
+
+
 @pytest.mark.parametrize("loss", ["key", "lease"])
 def test_a_loss_is_reported_and_the_next_lock_is_sound(single, kv, space, loss):
     lease, lock = spare(kv, space), kv.lock(space, ttl_s=TTL_S)
@@ -133,7 +153,6 @@ def test_a_lost_request_or_answer_leaves_no_key_and_is_no_loss(
     single, kv, space, number, moment, monkeypatch
 ):
     monkeypatch.setattr("kvclient._recipes.tenure._WATCH_AFTER_S", DEADLINE_S)
-    monkeypatch.setattr("kvclient._services.lease._FIRST_RENEWAL_S", DEADLINE_S)
     port = int(single.endpoints[0].rpartition(":")[2])
     with FaultyRelay(port, number, moment) as relay, sync.Client(relay.endpoint, **PATIENT) as own:
         for _ in range(3):
@@ -149,7 +168,6 @@ def test_a_lost_request_or_answer_leaves_no_key_and_is_no_loss(
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_a_lost_request_or_answer_hides_no_loss(single, kv, space, moment, monkeypatch):
     monkeypatch.setattr("kvclient._recipes.tenure._WATCH_AFTER_S", DEADLINE_S)
-    monkeypatch.setattr("kvclient._services.lease._FIRST_RENEWAL_S", DEADLINE_S)
     port = int(single.endpoints[0].rpartition(":")[2])
     with FaultyRelay(port, 6, moment) as relay, sync.Client(relay.endpoint, **PATIENT) as own:
         take(own, space)
@@ -183,13 +201,13 @@ async def test_tasks_never_share_a_lease_and_a_closing_client_leaves_none(single
 
 
 @pytest.mark.parametrize("ending", ["closed", "stopped", "cancelled"])
-def test_a_lock_in_a_new_event_loop_renews_the_spare_lease(single, space, lives, ending):
-    client = aio.Client(single.endpoints, **PATIENT)
+def test_a_lock_in_a_new_event_loop_renews_the_spare_lease(single, space, lives, ending, monkeypatch):
+    client, granted = aio.Client(single.endpoints, **PATIENT), {}
 
     async def job(is_long=False):
         async with client.lock(space, ttl_s=TTL_S) as lock:
             session = lock._current().session
-            expires_s = session._expires_s
+            expires_s = granted.setdefault(session, session._expires_s)
             async with asyncio.timeout(DEADLINE_S):
                 while is_long and session._expires_s == expires_s:
                     await asyncio.sleep(0.01)
@@ -201,23 +219,26 @@ def test_a_lock_in_a_new_event_loop_renews_the_spare_lease(single, space, lives,
         loop = asyncio.new_event_loop()
         loops.callback(loop.close)
         result = loop.run_until_complete(work)
-        assert not asyncio.all_tasks(loop)
+        assert not asyncio.all_tasks(loop) & tasks._background
         if ending == "closed":
             loop.close()
         return result
 
     with ExitStack() as loops:
-        _, *later = (in_new_loop(job(is_long)) for is_long in (False, False, True, True, False))
+        _, lease, same = (in_new_loop(job()) for _ in range(3))
+        monkeypatch.setattr(FIRST_RENEWAL, 0.01)
+        assert lease == same == in_new_loop(job(is_long=True))
+        assert not lives(lease)  # Only a short lock leaves its lease.
         in_new_loop(client.close())
-    assert (len(set(later)), lives(later[0])) == (1, False)
 
 
 PROGRAM = f"""
 import os, sys
 from kvclient import sync
 from kvclient._recipes import spares
+from kvclient._services import lease
 
-spares.SPARE_S = 1000
+spares.SPARE_S = lease._FIRST_RENEWAL_S = 1000
 kv = sync.Client(sys.argv[1], **{PATIENT})
 
 def take():

@@ -7,6 +7,7 @@ import asyncio
 import os
 import weakref
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from kvnode.pb import rpc_pb2
@@ -65,9 +66,9 @@ class Holder:
         try:
             if self.tenure:
                 is_repeated = isinstance(self.tenure, Mutex) and spares.note_release()
-                is_free = await self.tenure._finish(deletes=is_repeated)
+                is_free = await self.tenure._finish(deletes=is_repeated and session._can_pause())
         finally:
-            if is_free and session._task is not None and not self.has_ended():
+            if is_free and session._can_pause() and not self.has_ended():
                 self.was_lost = False
                 await spares.keep(session)
             else:
@@ -254,18 +255,22 @@ class BaseLock(Leased):
     async def _lock(self, holder: Holder, timeout_s: float | None) -> None:
         own = holder.session
         if spare := spares_of(self._client).take(self._ttl_s):
-            try:
-                await self._lock_with(spare, holder, timeout_s)
-                return
-            except LeaseNotFoundError:  # It was revoked while it held nothing.
-                self._client._connections.releases.start(spare.close())
+            with suppress(LeaseNotFoundError):  # It was revoked while it held nothing.
+                mutex = await self._lock_with(spare, holder, timeout_s)
+                if not spare._has_ended():
+                    return
+                mutex._stop_monitoring()  # It ran out while the cluster stalled, so the lock was never held.
+            holder.tenure = None
+            await spare.close()
         await self._lock_with(own, holder, timeout_s)
 
-    async def _lock_with(self, session: Session, holder: Holder, timeout_s: float | None) -> None:
+    async def _lock_with(self, session: Session, holder: Holder, timeout_s: float | None) -> Mutex:
         # The mutex reports a lost lease, so the session need not log it.
         session._loss_reporters += 1
-        holder.session, holder.tenure = session, Mutex(session, self._name, on_lost=self._on_lost)
-        await holder.tenure.lock(timeout_s=timeout_s)
+        mutex = Mutex(session, self._name, on_lost=self._on_lost)
+        holder.session, holder.tenure = session, mutex
+        await mutex.lock(timeout_s=timeout_s)
+        return mutex
 
     def _add(self, holder: Holder) -> None:
         self._holders.append(holder)

@@ -1,4 +1,4 @@
-"""Keeps the session of a released lock for the client's next lock, which then takes three calls, not four.
+"""Keeps the session of a short lock for the client's next lock, which then takes three calls, not four.
 
 A spare lease has no keys, so it delays nobody, even if its process dies.  It isn't renewed, because the
 next lock may run in another event loop.
@@ -58,7 +58,7 @@ class Spares:
     def _drop(self, session: Session) -> None:
         if session in self._idle and self._pid == os.getpid():
             self._idle.pop(session).cancel()
-            session.client._connections.releases.start(session._revoke(session.lease_id, was_lost=True))
+            session.client._connections.releases.start(session.client.lease.revoke(session.lease_id))
 
     async def _close(self) -> None:
         for session in self._own():

@@ -157,6 +157,8 @@ class LeaseKeeper:
         self._calls = calls
         self._task: asyncio.Task[None] | None = None
         self._expires_s = inf
+        #: Until this time, the task only sleeps.
+        self._first_renewal_s = -inf
         #: How many callers report a loss themselves.  The keeper logs it only if there is none.
         self._loss_reporters = 0
         #: Whether the program has been told of a loss.  Otherwise the end of its block raises.
@@ -210,7 +212,9 @@ class LeaseKeeper:
 
     def _start_renewing(self, expires_s: float, ttl_s: float = 0, *, is_new: bool = False) -> None:
         self._expires_s, self._is_loss_known = expires_s, False
-        self._task = in_background(self._renew_forever(ttl_s, min(_FIRST_RENEWAL_S, ttl_s / 10) * is_new))
+        delay_s = min(_FIRST_RENEWAL_S, ttl_s / 10) * is_new
+        self._first_renewal_s = time.monotonic() + delay_s
+        self._task = in_background(self._renew_forever(ttl_s, delay_s))
 
     async def _renew_forever(self, ttl_s: float, delay_s: float) -> None:
         stream = _RenewalStream(self._calls._connections, self.lease_id)
