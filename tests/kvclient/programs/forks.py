@@ -6,7 +6,7 @@ import os
 import sys
 import threading
 
-from kvclient import Client, ConnectionFailedError, ForkError, aio
+from kvclient import Client, ConnectionFailedError, aio
 
 ENDPOINT, SPACE, FORKS = sys.argv[1:]
 
@@ -50,20 +50,12 @@ def wait_for_lock() -> None:
         assert is_done.is_set()
 
 
-def refused(call=lambda: put("refused")) -> None:
-    try:
-        call()
-    except ForkError as error:
-        os._exit(0 if "spawn" in str(error) else 1)
-    os._exit(1)
-
-
-async def fork_while_connected() -> None:
+async def connect() -> None:
     async with aio.Client(ENDPOINT, timeout_s=30) as client:
-        await client.get("k")
-        in_child(refused)
-        async with client.view(SPACE) as view:
-            in_child(lambda: refused(lambda: view.state))
+        async with client.view(SPACE):
+            if not (child := os.fork()):
+                os._exit(0)
+            os.waitpid(child, 0)  # grpc's fork handler may crash it
         await client.get("k")
 
 
@@ -102,6 +94,6 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
     pool.apply_async(fail, error_callback=errors.append).wait()
     assert (str(errors[0]), errors[0].failures) == ("cannot connect to there: no", (("there", "no"),))
 
-asyncio.run(fork_while_connected())
+asyncio.run(connect())
 in_child(lambda: put("after the asynchronous client was closed"))
 print("done")
