@@ -8,12 +8,16 @@ from kvclient.txn import op_put
 from kvnode.server.memory.plan import plan_for
 from kvtest.memory_limit import limited_member
 from kvtest.processes import ClusterProcesses
-from kvtest.waiting import wait_until
+from kvtest.waiting import DEADLINE_S, wait_until
 
 pytestmark = pytest.mark.costly
 
 MIB = 2**20
 VALUE = bytes(380)
+
+
+def connect(member):
+    return Client(member.client_url, timeout_s=DEADLINE_S)
 
 
 def metric(member, name):
@@ -35,7 +39,7 @@ def test_records_come_back_after_a_start_and_a_snapshot(tmp_path):
         behind, other = cluster.followers()
         index = behind.status().raftIndex
         behind.kill()
-        with Client(other.client_url) as kv:
+        with connect(other) as kv:
             fill(kv, 0, 2000)
             while min(one.compacted_index for one in cluster.members if one is not behind) <= index + 5:
                 kv.put("other", "")
@@ -48,7 +52,7 @@ def test_records_come_back_after_a_start_and_a_snapshot(tmp_path):
 
 @pytest.mark.outside
 def test_records_give_way_to_keys(tmp_path):
-    with limited_member(tmp_path, limit_bytes=128 * MIB) as (member, _), Client(member.client_url) as kv:
+    with limited_member(tmp_path, limit_bytes=128 * MIB) as (member, _), connect(member) as kv:
         fill(kv, 0, 60_000)
         assert 10 * MIB < cached_bytes(member) <= 32 * MIB
         with pytest.raises(KvClientError, match="reason=MemoryFull"):
@@ -60,7 +64,7 @@ def test_records_give_way_to_keys(tmp_path):
 @pytest.mark.nightly
 @pytest.mark.outside
 def test_clients_get_their_memory_beside_the_records(tmp_path):
-    with limited_member(tmp_path, limit_bytes=128 * MIB) as (member, _), Client(member.client_url) as kv:
+    with limited_member(tmp_path, limit_bytes=128 * MIB) as (member, _), connect(member) as kv:
         fill(kv, 0, 60_000)
         watches = [kv.watch(f"{number:020000}") for number in range(500)]
         assert len(kv.get_prefix("0")) == 60_000
