@@ -120,5 +120,9 @@ def test_a_claim_in_the_same_namespace_is_not_called_safe(workload: Kubernetes):
         {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "local"}, "spec": spec}
     )
     cluster = backed_up(workload, "local", {"pvc": {"claimName": "local"}})
-    assert cluster.condition("BackupReady")["reason"] == "BackupInNamespace"
+    # autoRestore restarts the only member once, and the archiver's watch fails until its next attempt.
+    ready = eventually(
+        "backed up", lambda: (it := cluster.condition("BackupReady"))["status"] == "True" and it, 60
+    )
+    assert ready["reason"] == "BackupInNamespace"
     assert status(cluster)["writesAtRisk"] == "Unknown"
