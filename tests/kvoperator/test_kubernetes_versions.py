@@ -134,6 +134,7 @@ def get(server: ApiServer, path: str) -> Manifest:
     return server.request("GET", path)[1]
 
 
+@pytest.mark.nightly
 def test_the_api_server_keeps_each_field_that_the_operator_writes(
     server: ApiServer, operators_objects: list[Manifest]
 ) -> None:

@@ -195,7 +195,7 @@ async def test_a_cluster_with_all_features_passes_the_common_policies(api_server
         assert all(refusal(api_server, "strict", one) for one in plain), "the policies refuse something"
 
 
-@pytest.mark.costly
+@pytest.mark.nightly
 async def test_a_policy_that_requires_the_label_team(api_server: ApiServer, client: KubeClient) -> None:
     def teams() -> set[str | None]:
         objects = [one for kind in TYPES for one in world.kube.all(kind, NAMESPACE)]

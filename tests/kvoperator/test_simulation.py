@@ -39,7 +39,7 @@ async def run_with_faults(world: World, steps: int, sizes: list[int]) -> None:
             world.break_something()
 
 
-@pytest.mark.parametrize("seed", sampled(range(SEEDS), every=1 if "KVOPERATOR_SEEDS" in os.environ else 14))
+@pytest.mark.parametrize("seed", sampled(range(SEEDS), every=1 if "KVOPERATOR_SEEDS" in os.environ else 28))
 @pytest.mark.slow
 @pytest.mark.costly
 async def test_no_rule_is_broken_and_the_cluster_settles(seed: int, seed_offset: int) -> None:

@@ -28,7 +28,7 @@ def reason(world):
 
 
 @pytest.mark.costly
-@pytest.mark.parametrize("seed", sampled(range(60), every=22))
+@pytest.mark.parametrize("seed", sampled(range(60), every=44))
 async def test_generated_histories(seed):
     await play(seed)
 

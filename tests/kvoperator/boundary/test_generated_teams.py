@@ -14,7 +14,7 @@ def _watches_end_at_once(monkeypatch):
 
 
 @pytest.mark.costly
-@pytest.mark.sample(20)
+@pytest.mark.sample(40)
 @pytest.mark.parametrize("seed", range(40))
 async def test_no_team_reaches_or_holds_up_another(seed):
     await run_story(seed, CHANGES)

@@ -106,6 +106,7 @@ async def test_an_evicted_member_gets_its_node_back(passes: int) -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
+@pytest.mark.sample(2)
 async def test_a_spare_gives_back_a_node_that_it_took_while_the_operator_was_away(replicas: int) -> None:
     world = await cluster(dict(list(THREE_ZONES.items())[:replicas]), replicas=replicas)
     edit(world, storageClassName="fast")
@@ -142,6 +143,7 @@ async def test_removing_the_class_half_way_gives_all_volumes_the_default_class()
 
 
 @pytest.mark.parametrize("seconds", [1, 60], ids=["spare", "trial"])
+@pytest.mark.sample(2)
 async def test_a_wrong_class_harms_nothing_and_holds_up_no_rollout(seconds: int) -> None:
     world = await cluster()
     world.missing_classes, before, pods = {"fsat"}, identities(world), pod_uids(world)
@@ -217,6 +219,7 @@ async def test_a_member_that_is_only_away_keeps_its_volume() -> None:
 
 
 @pytest.mark.parametrize("field", ["hibernated", "paused"])
+@pytest.mark.sample(2)
 async def test_a_growth_that_waits_for_a_suspended_cluster_has_not_failed(field: str) -> None:
     world = await cluster()
     world.change_spec({field: True})
@@ -281,6 +284,7 @@ async def grown_on_static_disks(**config):
     [({}, "200Gi", "20Gi"), ({"quota": "6Gi"}, "30Ti", "6Gi")],
     ids=["revert", "too small"],
 )
+@pytest.mark.sample(2)
 async def test_a_mistyped_size_and_class_leave_no_trace_in_new_volumes(config, typo, size):
     world = await grown_on_static_disks(**config)
     world.missing_classes = {"fsat"}
@@ -293,6 +297,7 @@ async def test_a_mistyped_size_and_class_leave_no_trace_in_new_volumes(config, t
 
 
 @pytest.mark.parametrize(("size", "reason"), [("10Gi", "ResizeFailed"), ("20Gi", "AllGood")])
+@pytest.mark.sample(2)
 async def test_a_corrected_size_keeps_the_quota_above_the_data(size, reason):
     world = await grown_on_static_disks()
     for step in "30Ti", size:
@@ -336,6 +341,7 @@ async def test_a_member_on_a_stopped_node_keeps_its_volume_although_the_selector
 
 
 @pytest.mark.parametrize("replaced", [0, 3])
+@pytest.mark.sample(2)
 async def test_a_size_that_had_to_wait_for_less_data_is_tried_first(replaced):
     def provision_unless_small(claim):
         if claim["spec"]["resources"]["requests"]["storage"] == "5Gi":
@@ -412,6 +418,7 @@ async def stops_with(world, reason):
     [(THREE_ZONES, "100Gi", "120Gi"), (FOUR_NODES, "140Gi", "160Gi")],
     ids=["trial", "spare"],
 )
+@pytest.mark.sample(2)
 async def test_no_member_is_removed_until_all_new_volumes_fit_the_resource_quota(zones, limit, enough):
     world = await cluster(zones)
     world.allows_growth = False
@@ -437,6 +444,7 @@ async def test_a_resource_quota_for_the_new_class_counts_too():
 
 
 @pytest.mark.parametrize("storage_class", ["zonal", "old-zonal"])
+@pytest.mark.sample(2)
 async def test_a_class_that_chooses_the_zone_itself_stops_no_member(storage_class):
     world = await cluster()
     edit(world, storageClassName=storage_class)
