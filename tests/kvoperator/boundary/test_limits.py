@@ -161,7 +161,7 @@ def test_two_bundles_cost_few_signature_checks(monkeypatch):
     assert len(checked) == 2
 
 
-@pytest.mark.nightly
+@pytest.mark.costly
 def test_a_systems_bundle_and_a_long_rsa_key_work():
     key = rsa.generate_private_key(65537, 8192)
     ca = pki.authority("ca")

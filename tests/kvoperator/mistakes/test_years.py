@@ -10,7 +10,6 @@ from kvtest.operator.world import NAMESPACE, InvariantError
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.nightly
 async def test_half_a_year_raises_no_alarm_and_nothing_grows():
     calendar = years.Calendar(0, years.FEATURES)
     await calendar.found()
